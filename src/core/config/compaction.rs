@@ -80,6 +80,8 @@ pub struct Compaction {
     pub json_shredding: bool,
     /// How long the first attempt of any task may run on a data node; 0: no limit. Later attempts get more time.
     pub task_timeout_ms: u64,
+    /// Tasks, and deletes that are due for a compaction, are a problem after this time.
+    pub task_wait_max_ms: u64,
     /// A vchannel is unhealthy if its checkpoint is older.
     pub checkpoint_lag_max_ms: u64,
 }
@@ -123,6 +125,7 @@ impl Default for Compaction {
             storage_upgrade_interval_ms: 120_000,
             json_shredding: true,
             task_timeout_ms: 3 * 60 * 60 * 1000,
+            task_wait_max_ms: 60 * 60 * 1000,
             checkpoint_lag_max_ms: 15 * 60 * 1000,
         }
     }

@@ -163,6 +163,7 @@ fn load(command: &LoadCommand) -> Properties {
         NumberedCollection(_) | NumberedPartitions(_) => since(10).sent_to_secondaries(),
         // A loaded partition, or the index of a loaded collection, cannot be dropped.
         ReleaseCollection(_) | ReleasePartitions(_) => since(4).sent_to_secondaries().frees_space(),
+        GiveUp(_) => since(super::GIVE_UP_SINCE).sent_to_secondaries().frees_space(),
     }
 }
 
@@ -225,6 +226,7 @@ fn task(command: &TaskCommand) -> Properties {
         Start { .. } | Compact(_) | BeginCompaction { .. } => since(9),
         FailAttempt(_) | Statistics { .. } | EndClustering(_) | Configure(_) => since(10),
         UseNewIndexVersion => since(10),
+        DeferCompaction(_) | EndDeferral { .. } => since(super::task::DEFERRED_SINCE),
     }
 }
 
@@ -236,6 +238,7 @@ fn serving(command: &ServingCommand) -> Properties {
         ConfigureLoads { .. } => since(9).repeatable(),
         SetClusterReplicas(_) => since(10),
         CompleteReplicas { .. } | TransferReplicas(_) => since(11),
+        SetSlowSwitches { .. } => since(super::SLOW_SWITCHES_SINCE),
     }
 }
 

@@ -132,7 +132,7 @@ fn task(command: &TaskCommand) -> bool {
         // A task has up to 4,096 inputs, and deletes concern all segments of their partition.
         Assign(_) | Finish(_) | Fail { .. } | GiveUp { .. } | FailAttempt(_) => true,
         Start { .. } | Compact(_) | BeginCompaction { .. } | Statistics { .. } | EndClustering(_) => true,
-        Configure(_) | UseNewIndexVersion => false,
+        Configure(_) | UseNewIndexVersion | DeferCompaction(_) | EndDeferral { .. } => false,
     }
 }
 
@@ -143,6 +143,7 @@ fn serving(command: &ServingCommand) -> bool {
         CreateGroup { .. } | UpdateGroups { .. } | DropGroup { .. } | TransferNodes { .. } | PlaceNodes => true,
         ChangeReplicas(_) | TransferReplicas(_) | ConfigureLoads { .. } => true,
         Record(_) | SetBalance { .. } | SetClusterReplicas(_) | CompleteReplicas { .. } => false,
+        SetSlowSwitches { .. } => false,
     }
 }
 

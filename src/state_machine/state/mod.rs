@@ -260,8 +260,8 @@ pub use import::{ImportCommand, ImportReply};
 pub use index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};
 pub use limits::Limits;
 pub use load::{
-    ClusterReplicas, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, ReleaseCollection,
-    ReleasePartitions, SKIP_LOAD, usual_fields,
+    ClusterReplicas, GIVE_UP_SINCE, GiveUpLoad, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings,
+    ReleaseCollection, ReleasePartitions, SKIP_LOAD, usual_fields,
 };
 pub use migration::MigrationCommand;
 pub use pchannel::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
@@ -270,8 +270,8 @@ pub use reply::Reply;
 pub use rewind::RewindClock;
 pub use segment::{SegmentCommand, SegmentReply, SegmentView};
 pub use serving::{
-    ChangeReplicas, DEFAULT_GROUP, GroupConfig, RecordServing, ServedReplica, ServedTarget, ServingCommand,
-    ServingReply, TransferReplicas, UNBOUNDED, Waiting, group_label,
+    ChangeReplicas, DEFAULT_GROUP, GroupConfig, RecordServing, SLOW_SWITCHES_SINCE, ServedReplica, ServedTarget,
+    ServingCommand, ServingReply, TransferReplicas, UNBOUNDED, Waiting, group_label,
 };
 pub use table::Table;
 pub use task::{TaskCommand, TaskReply};

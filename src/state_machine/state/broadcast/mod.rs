@@ -114,6 +114,11 @@ impl<'a> BroadcastView<'a> {
         })
     }
 
+    /// Whether a pending task gives its collection another schema.
+    pub fn changes_schema(&self, task: &store::BroadcastTask) -> io::Result<bool> {
+        Ok(task.kind() == MessageType::AlterCollection && outbox::changes_schema(&message::header(self.read, task.id)?))
+    }
+
     /// Returns the earlier task for which this one waits, or `None` if its turn has come.
     pub fn waits_for(&self, row: &store::BroadcastTask) -> io::Result<Option<i64>> {
         lock::ahead_of(self.read, row)

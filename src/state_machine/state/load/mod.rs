@@ -2,11 +2,12 @@
 //! nothing of it is loaded.
 
 mod deletes;
+mod display;
 mod replicas;
+mod requested;
 mod settings;
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::io;
 
 use roost_raft::kv::Txn;
@@ -23,6 +24,7 @@ use crate::pb::store::{self, LoadType};
 use crate::state::vector::is_vector_field;
 
 pub(super) use replicas::change_replicas;
+pub use requested::{GIVE_UP_SINCE, GiveUpLoad};
 pub use settings::{ClusterReplicas, LoadSettings, SKIP_LOAD, usual_fields};
 pub(super) use settings::{configure, follow, preload};
 
@@ -39,6 +41,7 @@ pub enum LoadCommand {
     /// Like `Collection` and `Partitions`, for a request that has named the number of replicas.
     NumberedCollection(LoadCollection),
     NumberedPartitions(LoadPartitions),
+    GiveUp(GiveUpLoad),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -101,6 +104,7 @@ impl LoadCommand {
             LoadCommand::Partitions(_) | LoadCommand::NumberedPartitions(_) => "load_partitions",
             LoadCommand::ReleaseCollection(_) => "release_collection",
             LoadCommand::ReleasePartitions(_) => "release_partitions",
+            LoadCommand::GiveUp(_) => "give_up_load",
         }
     }
 
@@ -111,7 +115,11 @@ impl LoadCommand {
             LoadCommand::NumberedCollection(command) => command.apply(ctx, true),
             LoadCommand::NumberedPartitions(command) => command.apply(ctx, true),
             LoadCommand::ReleaseCollection(command) => command.apply(ctx),
-            LoadCommand::ReleasePartitions(command) => command.apply(ctx),
+            LoadCommand::ReleasePartitions(command) => {
+                requested::forget_failure(ctx.txn, command.collection_id)?;
+                command.apply(ctx)
+            }
+            LoadCommand::GiveUp(command) => command.apply(ctx),
         }
         .map(Reply::Load)
     }
@@ -202,7 +210,7 @@ impl ReleasePartitions {
     }
 }
 
-/// The first apply version that tells a request for partitions from other changes of a load.
+/// The only apply version that tells a request for partitions from other changes of a load by its time.
 const REQUESTED_SINCE: u32 = 11;
 
 /// The fields and replicas of a load.
@@ -232,6 +240,7 @@ fn load(
     row.collection_id = collection.id;
     row.fields = checked_fields(ctx, collection, way.fields)?;
     row.replicas = replicas::chosen(ctx, std::mem::take(&mut row.replicas), way.replicas)?;
+    requested::forget_failure(ctx.txn, collection.id)?;
     if old == Some(&row) {
         return Ok(LoadReply::Loaded { changed: false });
     }
@@ -240,11 +249,14 @@ fn load(
     }
     row.updated_ts = row.updated_ts.max(way.ts);
     let added = row.held(collection.partitions).saturating_sub(old.map_or(0, |old| old.held(collection.partitions)));
-    if added > 0 && ctx.apply_version >= REQUESTED_SINCE {
+    if added > 0 && ctx.apply_version == REQUESTED_SINCE {
         row.requested_ts = row.updated_ts;
     }
     LOADS.put(ctx.txn, &collection.id, &row);
     serving::wait_for(ctx.txn, collection.id, added)?;
+    if let Some(old) = old.filter(|_| added > 0 && ctx.apply_version >= GIVE_UP_SINCE) {
+        requested::record(ctx.txn, old, &row, collection.partitions)?;
+    }
     if let Some(old) = old.filter(|_| ctx.apply_version >= AWAITED_SINCE) {
         serving::wait_for_replicas(ctx.txn, old, &row)?;
     }
@@ -362,27 +374,6 @@ impl store::Load {
         match self.r#type() {
             LoadType::Collection => all.saturating_sub(listed),
             _ => listed,
-        }
-    }
-}
-
-impl fmt::Display for LoadCommand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LoadCommand::Collection(LoadCollection { collection_id, replicas, .. })
-            | LoadCommand::NumberedCollection(LoadCollection { collection_id, replicas, .. }) => {
-                write!(f, "load collection={collection_id} replicas={}", replicas.len())
-            }
-            LoadCommand::Partitions(LoadPartitions { collection_id, partitions, replicas, .. })
-            | LoadCommand::NumberedPartitions(LoadPartitions { collection_id, partitions, replicas, .. }) => {
-                write!(f, "load collection={collection_id} partitions={partitions:?} replicas={}", replicas.len())
-            }
-            LoadCommand::ReleaseCollection(ReleaseCollection { collection_id }) => {
-                write!(f, "release collection={collection_id}")
-            }
-            LoadCommand::ReleasePartitions(ReleasePartitions { collection_id, partitions, .. }) => {
-                write!(f, "release collection={collection_id} partitions={partitions:?}")
-            }
         }
     }
 }

@@ -80,7 +80,7 @@ impl SaveCheckpoints {
 }
 
 /// Whether the checkpoint is still the initial one, because no node has saved the vchannel yet.
-fn is_beginning(read: &dyn Read, collection_id: i64, checkpoint: &MsgPosition) -> io::Result<bool> {
+pub(super) fn is_beginning(read: &dyn Read, collection_id: i64, checkpoint: &MsgPosition) -> io::Result<bool> {
     let row = COLLECTIONS.get(read, &collection_id)?;
     Ok(row.is_some_and(|row| row.start_positions.contains(checkpoint)))
 }

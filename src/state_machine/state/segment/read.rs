@@ -5,6 +5,7 @@ use std::io;
 use prost::Message;
 use roost_raft::kv::Read;
 
+use super::channel::{is_beginning, is_dropped};
 use super::outline::Outline;
 use super::{rows, state_key};
 use crate::pb::common::SegmentState;
@@ -18,6 +19,8 @@ use crate::state::tables::{
 
 /// Number of keys that are read at once.
 const PAGE: usize = 1024;
+/// The first apply version in which the checkpoint bounds the rows of a segment without a position.
+const CHECKPOINT_BOUNDS_SINCE: u32 = 12;
 
 /// Queries over the tables of segments and checkpoints.
 #[derive(Clone, Copy)]
@@ -90,6 +93,24 @@ impl<'a> SegmentView<'a> {
     /// Returns the checkpoint of a vchannel.
     pub fn checkpoint(&self, vchannel: &str) -> io::Result<Option<MsgPosition>> {
         Ok(CHECKPOINTS.get(self.read, &vchannel.to_owned())?.and_then(|row| row.position))
+    }
+
+    /// Returns a time that no row of the segment precedes. A streaming node reports where a segment begins only with
+    /// its first files. Until then all its rows follow the checkpoint, which passes no unsaved row.
+    pub fn rows_from_ts(&self, row: &store::Segment, apply_version: u32) -> io::Result<u64> {
+        let is_unsaved = row.state() == SegmentState::Growing
+            && !row.importing
+            && (row.start_position.is_none() && row.dml_position.is_none() && row.rows == 0);
+        if !is_unsaved || apply_version < CHECKPOINT_BOUNDS_SINCE {
+            return Ok(row.begin_ts());
+        }
+        Ok(match self.checkpoint(&row.vchannel)? {
+            // The first checkpoint is not the node's own, and may follow rows.
+            Some(saved) if !is_dropped(&saved) && !is_beginning(self.read, row.collection_id, &saved)? => {
+                saved.timestamp
+            }
+            _ => 0,
+        })
     }
 
     /// Returns the checkpoint of every vchannel.

@@ -26,6 +26,9 @@ pub use group::{ChangeReplicas, DEFAULT_GROUP, GroupConfig, UNBOUNDED, all as gr
 pub use place::{Groups, group_label, place};
 pub use transfer::TransferReplicas;
 
+/// The first apply version that records which collections have switches with the long deadline.
+pub const SLOW_SWITCHES_SINCE: u32 = 12;
+
 /// The log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServingCommand {
@@ -70,6 +73,11 @@ pub enum ServingCommand {
         load_ts: u64,
     },
     TransferReplicas(TransferReplicas),
+    /// Proposed by the leader before it gives a switch the long deadline, and when the last of those has passed.
+    SetSlowSwitches {
+        collection_id: i64,
+        are_slow: bool,
+    },
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -135,6 +143,7 @@ impl ServingCommand {
             ServingCommand::SetClusterReplicas(_) => "set_cluster_replicas",
             ServingCommand::CompleteReplicas { .. } => "complete_replicas",
             ServingCommand::TransferReplicas(_) => "transfer_replicas",
+            ServingCommand::SetSlowSwitches { .. } => "set_slow_switches",
         }
     }
 
@@ -156,6 +165,9 @@ impl ServingCommand {
                 complete_replicas(ctx.txn, *collection_id, *load_ts)
             }
             ServingCommand::TransferReplicas(command) => command.apply(ctx),
+            ServingCommand::SetSlowSwitches { collection_id, are_slow } => {
+                set_slow_switches(ctx.txn, *collection_id, *are_slow)
+            }
         }
         .map(Reply::Serving)
     }
@@ -201,6 +213,15 @@ fn complete_replicas(txn: &mut Txn<'_>, collection_id: i64, load_ts: u64) -> Res
     Ok(ServingReply::Recorded { changed })
 }
 
+fn set_slow_switches(txn: &mut Txn<'_>, collection_id: i64, are_slow: bool) -> Result<ServingReply, Refusal> {
+    let row = SERVINGS.get_or_default(txn, &collection_id)?;
+    let changed = row.has_slow_switches != are_slow && LOADS.get(txn, &collection_id)?.is_some();
+    if changed {
+        SERVINGS.put(txn, &collection_id, &store::Serving { collection_id, has_slow_switches: are_slow, ..row });
+    }
+    Ok(ServingReply::Recorded { changed })
+}
+
 impl RecordServing {
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ServingReply, Refusal> {
         let collection_id = self.collection_id;
@@ -216,7 +237,10 @@ impl RecordServing {
         }
         if let Some(waiting) = self.waiting {
             (row.waiting, row.percent) = (waiting.partitions, waiting.percent);
-            row.is_whole_awaited &= row.waiting > 0;
+            if row.waiting == 0 {
+                row.is_whole_awaited = false;
+                row.requested_partitions.clear();
+            }
         }
         if let Some(replicas) = &self.replicas {
             row.replicas = replicas.iter().map(store::ServingReplica::from).collect();
@@ -318,6 +342,9 @@ impl fmt::Display for ServingCommand {
             }
             ServingCommand::TransferReplicas(TransferReplicas { collection_id, source, target, count, .. }) => {
                 write!(f, "transfer {count} replicas of collection {collection_id} from {source} to {target}")
+            }
+            ServingCommand::SetSlowSwitches { collection_id, are_slow } => {
+                write!(f, "slow switches collection={collection_id} are_slow={are_slow}")
             }
         }
     }

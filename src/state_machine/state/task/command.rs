@@ -8,6 +8,7 @@ use super::clustering::EndClustering;
 use super::failure::FailAttempt;
 use super::order::{self, OrderCompaction};
 use super::outcome::{self, TaskOutput};
+use super::record::{self, DeferCompaction};
 use super::rules::TaskRules;
 use super::{needs, queue, starts};
 use crate::state::context::{CommandContext, Outcome};
@@ -51,6 +52,11 @@ pub enum TaskCommand {
     Configure(TaskRules),
     /// Ends the way back to Milvus 2.6, before a node builds an index in a version that 2.6 cannot read.
     UseNewIndexVersion,
+    DeferCompaction(DeferCompaction),
+    /// The leader has ordered the tasks of this deferred compaction.
+    EndDeferral {
+        id: i64,
+    },
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -112,6 +118,8 @@ impl TaskCommand {
             TaskCommand::EndClustering(_) => "end_clustering",
             TaskCommand::Configure(_) => "configure_tasks",
             TaskCommand::UseNewIndexVersion => "use_new_index_version",
+            TaskCommand::DeferCompaction(_) => "defer_compaction",
+            TaskCommand::EndDeferral { .. } => "end_deferral",
         }
     }
 
@@ -129,6 +137,8 @@ impl TaskCommand {
             TaskCommand::EndClustering(command) => command.apply(ctx),
             TaskCommand::Configure(rules) => rules.apply(ctx),
             TaskCommand::UseNewIndexVersion => begin_use(ctx, Feature::NewIndexVersion).map(|()| TaskReply::Done),
+            TaskCommand::DeferCompaction(command) => command.apply(ctx),
+            TaskCommand::EndDeferral { id } => record::end_deferral(ctx.txn, *id),
         }
         .map(Reply::Task)
     }
@@ -160,6 +170,8 @@ impl fmt::Display for TaskCommand {
             }
             TaskCommand::Configure(rules) => write!(f, "configure tasks {rules:?}"),
             TaskCommand::UseNewIndexVersion => write!(f, "use a new index version"),
+            TaskCommand::DeferCompaction(command) => write!(f, "defer compaction collection={}", command.collection_id),
+            TaskCommand::EndDeferral { id } => write!(f, "end the deferral of compaction {id}"),
         }
     }
 }

@@ -3,8 +3,6 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
-
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
 use crate::state::collection_snapshot::SnapshotView;
@@ -18,18 +16,18 @@ const DISTRUSTS_SINCE: u32 = 11;
 
 /// Whether rows deleted by `inputs`, which are level 0 segments of one partition, may still be outside of flushed
 /// segments. The deletes must then wait, or they would be lost.
-pub(super) fn must_wait(read: &dyn Read, inputs: &[store::Segment]) -> io::Result<bool> {
+pub(super) fn must_wait(ctx: &CommandContext<'_, '_>, inputs: &[store::Segment]) -> io::Result<bool> {
     let Some(first) = inputs.first() else { return Ok(false) };
     // Deletes from the time of a bulk import may concern its rows, which are still to come.
-    if ImportView::new(read).holds_back(&first.vchannel)?.is_some_and(|since_ts| since_ts <= last_ts(inputs)) {
+    if ImportView::new(ctx.txn).holds_back(&first.vchannel)?.is_some_and(|since_ts| since_ts <= last_ts(inputs)) {
         return Ok(true);
     }
     // So may those of a restored snapshot.
-    if SnapshotView::new(read).is_restoring(first.collection_id)? {
+    if SnapshotView::new(ctx.txn).is_restoring(first.collection_id)? {
         return Ok(true);
     }
     for state in [SegmentState::Growing, SegmentState::Sealed, SegmentState::Flushing, SegmentState::Importing] {
-        if !concerned(read, inputs, state, 0)?.is_empty() {
+        if !concerned(ctx, inputs, state, 0)?.is_empty() {
             return Ok(true);
         }
     }
@@ -39,7 +37,7 @@ pub(super) fn must_wait(read: &dyn Read, inputs: &[store::Segment]) -> io::Resul
 /// Returns the segments that may contain rows deleted by `inputs`, in the order of their ids. Returns `None` if the
 /// deletes must wait.
 pub(super) fn targets(ctx: &CommandContext<'_, '_>, inputs: &[store::Segment]) -> io::Result<Option<Vec<i64>>> {
-    if must_wait(ctx.txn, inputs)? {
+    if must_wait(ctx, inputs)? {
         return Ok(None);
     }
     let flushed = flushed(ctx, inputs)?;
@@ -57,7 +55,7 @@ pub(super) fn are_complete(
     targets: &[i64],
 ) -> io::Result<bool> {
     let is_known = |row: &store::Segment| targets.binary_search(&row.id).is_ok();
-    Ok(!must_wait(ctx.txn, inputs)? && flushed(ctx, inputs)?.iter().all(is_known))
+    Ok(!must_wait(ctx, inputs)? && flushed(ctx, inputs)?.iter().all(is_known))
 }
 
 /// Bulk imports of Milvus before 2.6.10 gave rows and deletes the channel's checkpoint as their position, so segments
@@ -65,24 +63,27 @@ pub(super) fn are_complete(
 fn flushed(ctx: &CommandContext<'_, '_>, inputs: &[store::Segment]) -> io::Result<Vec<store::Segment>> {
     let counters = migration::import(ctx.txn)?.counters.filter(|_| ctx.apply_version >= DISTRUSTS_SINCE);
     let migrated_ts = counters.map_or(0, |counters| counters.tso_bound_ms << LOGICAL_BITS);
-    concerned(ctx.txn, inputs, SegmentState::Flushed, migrated_ts)
+    concerned(ctx, inputs, SegmentState::Flushed, migrated_ts)
 }
 
 /// Returns the segments in this state that begin before the last delete, or before `doubtful_ts`.
 fn concerned(
-    read: &dyn Read,
+    ctx: &CommandContext<'_, '_>,
     inputs: &[store::Segment],
     state: SegmentState,
     doubtful_ts: u64,
 ) -> io::Result<Vec<store::Segment>> {
     let Some(first) = inputs.first() else { return Ok(Vec::new()) };
     let last_ts = last_ts(inputs);
-    let mut found = SegmentView::new(read).of_channel_in(&first.vchannel, state)?;
-    found.retain(|row| {
+    let (segments, mut found) = (SegmentView::new(ctx.txn), Vec::new());
+    for row in segments.of_channel_in(&first.vchannel, state)? {
         let is_there = first.partition_id < 0 || row.partition_id == first.partition_id;
-        let is_doubtful = row.commit_ts == 0 && row.begin_ts() < doubtful_ts;
-        is_there && row.level() != SegmentLevel::L0 && (row.begin_ts() < last_ts || is_doubtful)
-    });
+        if is_there && row.level() != SegmentLevel::L0 {
+            let begin_ts = segments.rows_from_ts(&row, ctx.apply_version)?;
+            let is_doubtful = row.commit_ts == 0 && begin_ts < doubtful_ts;
+            found.extend((begin_ts < last_ts || is_doubtful).then_some(row));
+        }
+    }
     Ok(found)
 }
 

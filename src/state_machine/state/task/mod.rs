@@ -44,6 +44,7 @@ pub use needs::{STATISTICS_AT_ONCE, missing_statistics};
 pub use order::{OrderCompaction, QUEUED_DELETES_SINCE, QUEUED_MERGES_SINCE};
 pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 pub use queue::{ASSIGNED, SORTS, is_compaction, place_of};
+pub use record::{DEFERRED_SINCE, DeferCompaction};
 pub(super) use revive::{end_tasks, revive_indexes};
 pub use rules::TaskRules;
 pub(super) use starts::index_created;

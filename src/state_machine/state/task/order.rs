@@ -84,7 +84,7 @@ pub(super) fn begin(
     if plans.is_empty() && !follows {
         return Ok(TaskReply::Begun { id: NOTHING, tasks });
     }
-    record::begin(ctx, store::Compaction { id, collection_id, started_ms: ctx.now_ms, plans })?;
+    record::begin(ctx, store::Compaction { id, collection_id, started_ms: ctx.now_ms, plans, deferred: None })?;
     Ok(TaskReply::Begun { id, tasks })
 }
 
@@ -159,7 +159,7 @@ fn fits(ctx: &CommandContext<'_, '_>, order: &OrderCompaction, request: i64) -> 
         inputs.push(segment);
     }
     // The segments with deleted rows are searched when a node gets the task, because one command has many orders.
-    Ok(!is_l0 || !deletes::must_wait(ctx.txn, &inputs)?)
+    Ok(!is_l0 || !deletes::must_wait(ctx, &inputs)?)
 }
 
 /// Writes the compactions for the journal. It escapes names, because they come from clients.

@@ -131,6 +131,11 @@ impl<'a> TaskView<'a> {
         COMPACTIONS.get(self.read, &id)
     }
 
+    /// Returns the recorded compactions with greater ids.
+    pub fn compactions_after(&self, id: i64) -> io::Result<Vec<store::Compaction>> {
+        Ok(COMPACTIONS.page(self.read, &(), Some(&id), usize::MAX)?.into_iter().map(|(_, row)| row).collect())
+    }
+
     /// Returns the recorded compactions of a collection. Reads those of all collections, which expire.
     pub fn compactions_of_collection(&self, collection_id: i64) -> io::Result<Vec<store::Compaction>> {
         let rows = COMPACTIONS.page(self.read, &(), None, usize::MAX)?.into_iter().map(|(_, row)| row);

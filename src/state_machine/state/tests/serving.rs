@@ -289,6 +289,7 @@ fn commands_keep_their_bytes() {
         ("set cluster replicas", ServingCommand::SetClusterReplicas(cluster)),
         ("complete replicas", ServingCommand::CompleteReplicas { collection_id: 300, load_ts: 1 }),
         ("transfer replicas", transfer_replica(300, "a", "b")),
+        ("slow switches", ServingCommand::SetSlowSwitches { collection_id: 300, are_slow: true }),
     ];
     let entries: Vec<_> = commands
         .into_iter()
@@ -317,4 +318,5 @@ const GOLDEN: &[(&str, &str)] = &[
     ("set cluster replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a343030303016090401016701"),
     ("complete replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160afb580201"),
     ("transfer replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160bfb5802016101620201"),
+    ("slow switches", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160cfb580201"),
 ];

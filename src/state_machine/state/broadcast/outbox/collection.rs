@@ -186,6 +186,10 @@ fn is_lasting_rename(ctx: &CommandContext<'_, '_>, task: &store::BroadcastTask) 
     Ok(is_alteration && renames(&message::header(ctx.txn, task.id)?))
 }
 
+pub(in crate::state::broadcast) fn changes_schema(header: &AlterCollectionMessageHeader) -> bool {
+    header.update_mask.as_ref().is_some_and(|mask| mask.paths.iter().any(|path| path == MASK_SCHEMA))
+}
+
 fn renames(header: &AlterCollectionMessageHeader) -> bool {
     let paths = header.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     paths.iter().any(|path| [MASK_NAME, MASK_COLLECTION_NAME, MASK_DATABASE].contains(&path.as_str()))

@@ -30,8 +30,8 @@ pub(in crate::state) use access::{
     bound, granted, group_changed, group_created, group_dropped, restored, revoked, role_dropped, role_set, unbound,
     user_dropped, user_set,
 };
-pub(super) use collection::present_creation;
 pub(in crate::state) use collection::{altered as collection_altered, dropped as collection_dropped};
+pub(super) use collection::{changes_schema, present_creation};
 pub(in crate::state) use import::{import_committed, import_submitted};
 
 /// The first apply version that announces indexes and access, and that does not assume unchecked messages were sent.

@@ -234,6 +234,31 @@ fn deletes_wait_for_rows_that_are_still_growing() {
 }
 
 #[test]
+fn a_segment_that_begins_after_the_checkpoint_does_not_outdate_earlier_deletes() {
+    for (apply_version, saved_ts, is_done) in [(12, TS + 100, true), (12, TS + 99, false), (11, TS + 100, false)] {
+        let mut world = World { apply_version, ..World::default() };
+        let collection = world.new_collection();
+        world.add_sorted(5000, &collection, TS);
+        world.add_deletes(6000, &collection, -1, TS + 100);
+        let task = world.order_compactions(vec![deletes(&collection, &[6000])])[0];
+        world.assign_task(task);
+        let vchannel = collection.vchannels[0].clone();
+        let rows = {
+            let mut txn = Txn::new(&world.tables);
+            tables::CHECKPOINTS.put(&mut txn, &vchannel, &store::Checkpoint { position: at(&collection, saved_ts) });
+            txn.into_rows()
+        };
+        world.tables.commit(rows);
+        let (state, level) = (SegmentState::Growing.into(), SegmentLevel::L1.into());
+        let new =
+            store::Segment { id: 7000, collection_id: collection.id, vchannel, state, level, ..Default::default() };
+        world.put_segment(&new, &store::SegmentFiles::default());
+        let reply = world.finish_task(task, 1, TaskOutput::Deletes(vec![written(5000, 77)]));
+        assert_eq!(reply == TaskReply::Done, is_done, "version {apply_version}, {saved_ts}: {reply:?}");
+    }
+}
+
+#[test]
 fn merges_and_deletes_of_a_partition_exclude_each_other() {
     let mut world = World::default();
     let collection = world.new_collection();

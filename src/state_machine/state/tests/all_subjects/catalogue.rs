@@ -109,7 +109,7 @@ pub fn parts(dice: &mut Dice<'_>) -> Option<Command> {
 pub fn loads(dice: &mut Dice<'_>) -> Option<Command> {
     let (collection_id, ts) = (dice.collection()?.id, dice.ts);
     let (partitions, replicas) = (vec![dice.partition_of(collection_id)?], vec![dice.name(&GROUPS)]);
-    Some(match dice.below(11) {
+    Some(match dice.below(13) {
         0 | 1 => Command::Load(LoadCommand::Collection(LoadCollection { replicas, ts, ..load_of(collection_id) })),
         2 => {
             let load = LoadPartitions { collection_id, partitions, replicas, fields: vec![100, 101], ts };
@@ -132,6 +132,12 @@ pub fn loads(dice: &mut Dice<'_>) -> Option<Command> {
             let (collection_id, load) = dice.row(&LOADS)?;
             Command::Serving(ServingCommand::CompleteReplicas { collection_id, load_ts: load.updated_ts })
         }
+        9 => {
+            let (collection_id, load) = dice.row(&LOADS)?;
+            let give_up = GiveUpLoad { collection_id, load_ts: load.updated_ts, partitions, reason: "r".into() };
+            Command::Load(LoadCommand::GiveUp(give_up))
+        }
+        10 => Command::Serving(ServingCommand::SetSlowSwitches { collection_id, are_slow: dice.one_in(2) }),
         _ => {
             let (collection_id, load) = dice.row(&LOADS)?;
             let target = Some(ServedTarget { version: ts.cast_signed(), channels: Vec::new(), partitions });

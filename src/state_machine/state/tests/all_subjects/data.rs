@@ -181,6 +181,13 @@ pub fn tasks(dice: &mut Dice<'_>) -> Option<Command> {
             TaskCommand::EndClustering(EndClustering { vchannel, partition_id, version, has_statistics: true })
         }
         7 => TaskCommand::Configure(crate::state::task::TaskRules { files_per_scan: 1, ..Default::default() }),
+        8 => match dice.row(&COMPACTIONS).filter(|(_, row)| row.deferred.is_some()) {
+            Some((id, _)) => TaskCommand::EndDeferral { id },
+            None => {
+                let collection_id = dice.collection()?.id;
+                TaskCommand::DeferCompaction(DeferCompaction { collection_id, ..Default::default() })
+            }
+        },
         _ => {
             let task = dice.row(&TASKS)?.1;
             step_of(dice, &task)?

@@ -31,6 +31,8 @@ pub const TASK_ENTRIES: &[(&str, &str)] = &[
     ("end_clustering", "0115090176020401"),
     ("configure_tasks", "01150a02030408"),
     ("use_new_index_version", "01150b"),
+    ("defer_compaction", "01150c0204017608010506"),
+    ("end_deferral", "01150d02"),
 ];
 
 pub const TASK_OUTPUTS: &[(&str, &str)] = &[

@@ -110,6 +110,16 @@ pub fn of_tasks() -> Vec<TaskCommand> {
             ids_per_value: 4,
         }),
         TaskCommand::UseNewIndexVersion,
+        TaskCommand::DeferCompaction(crate::state::task::DeferCompaction {
+            collection_id: 1,
+            partition_id: 2,
+            vchannel: "v".into(),
+            target_mib: 4,
+            is_clustering: true,
+            segment_bytes_max: 5,
+            query_nodes: 6,
+        }),
+        TaskCommand::EndDeferral { id: 1 },
     ]
 }
 

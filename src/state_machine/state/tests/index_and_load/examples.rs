@@ -284,3 +284,31 @@ fn the_indexes_of_a_collection_have_a_bounded_size() {
     (0..68).for_each(|number| _ = created(world.run(at(number))));
     assert_eq!(refused(&mut world, at(68)).0, 1102);
 }
+
+#[test]
+fn only_partitions_that_were_requested_and_are_not_searched_are_given_up() {
+    let (mut world, collection_id) = world();
+    world.run(create(index_of(collection_id, 101, "i")));
+    let partition = |world: &mut World, name: &str| {
+        world.run(create_partition("books", name));
+        world.view().partition(collection_id, name).unwrap().unwrap().id
+    };
+    let (searched, requested) = (partition(&mut world, "searched"), partition(&mut world, "requested"));
+    world.run(load_partitions(collection_id, &[searched], 1));
+    let target = Some(ServedTarget { version: 1, channels: Vec::new(), partitions: vec![searched] });
+    let record = RecordServing { collection_id, load_ts: TS, target, ..Default::default() };
+    world.run(Command::Serving(ServingCommand::Record(record)));
+    let created = partition(&mut world, "created");
+    world.run(load(LoadCollection { ts: TS + 1, ..load_of(collection_id) }));
+    let all = [searched, requested, created];
+    let give_up = |world: &mut World, load_ts| {
+        let command = GiveUpLoad { collection_id, load_ts, partitions: all.into(), reason: "no memory".into() };
+        world.run(Command::Load(LoadCommand::GiveUp(command)));
+        let load = world.view().load(collection_id).unwrap().unwrap();
+        (all.map(|id| load.holds(id)), world.view().serving(collection_id).unwrap().failure)
+    };
+    assert_eq!(give_up(&mut world, TS), ([true; 3], String::new()), "the load has changed since");
+    assert_eq!(give_up(&mut world, TS + 1), ([true, false, true], "no memory".to_owned()));
+    world.run(load_partitions(collection_id, &[searched], 1));
+    assert_eq!(world.view().serving(collection_id).unwrap().failure, "");
+}

@@ -9,6 +9,7 @@ use crate::state::tests::golden::check;
 #[test]
 fn entries() {
     let Command::Load(LoadCommand::Partitions(partitions)) = load_partitions(100, &[101], 1) else { panic!("no load") };
+    let give_up = GiveUpLoad { collection_id: 100, load_ts: 1, partitions: vec![101], reason: "r".into() };
     let found: Vec<_> = [
         ("create index", create(index_of(100, 101, "i"))),
         ("alter index", alter_index(100, 102, &[("k", "v")], &["d"])),
@@ -19,6 +20,7 @@ fn entries() {
         ("release partitions", release_partitions(100, &[101])),
         ("numbered collection", Command::Load(LoadCommand::NumberedCollection(load_of(100)))),
         ("numbered partitions", Command::Load(LoadCommand::NumberedPartitions(partitions))),
+        ("give up load", Command::Load(LoadCommand::GiveUp(give_up))),
     ]
     .into_iter()
     .map(|(name, command)| (name, entry(1, None, command).encode().unwrap()))
@@ -94,6 +96,7 @@ const ENTRIES: &[(&str, &str)] = &[
     ("release partitions", "01010004726f6f740f3132372e302e302e313a34303030300e03c801cafd0100600e7e474d06"),
     ("numbered collection", "01010004726f6f740f3132372e302e302e313a34303030300e04c801016702c8cafd0000600e7e474d06"),
     ("numbered partitions", "01010004726f6f740f3132372e302e302e313a34303030300e05c801ca01016702c8cafd0000600e7e474d06"),
+    ("give up load", "01010004726f6f740f3132372e302e302e313a34303030300e06c80101ca0172"),
 ];
 
 const REPLIES: &[(&str, &str)] = &[
