@@ -22,7 +22,8 @@ impl QueryCoord {
             let (collection, detail) = (collection.to_string(), String::new());
             return Err(Rejection::CollectionNotLoaded { collection, detail }.into());
         };
-        if progress.collection() < 100 && !with_unserviceable_shards {
+        let is_loading = progress.reached.as_ref().is_some_and(|one| one.target_version == 0 || one.waiting > 0);
+        if is_loading && !with_unserviceable_shards {
             return Err(Rejection::CollectionNotFullyLoaded { collection }.into());
         }
         let served = progress.reached.map_or_else(|| view.serving(collection), Ok)?;

@@ -48,7 +48,9 @@ impl QueryCoord {
         let is_over = || !self.serving.leads() || !is_missed().unwrap_or(false);
         self.serving.board.wait(call.answer_by().min(Instant::now() + limits::SERVING_CHANGE_WAIT), is_over).await;
         if !is_missed()? {
-            Ok(())
+            // A proxy may still know a delegator that lacks the partition.
+            let unconfirmed = |proxy| CallError::unfinished(format!("proxy {proxy} has not confirmed it"), proxy);
+            self.proxies.wait_processed(call.answer_by()).await.map(unconfirmed).map_or(Ok(()), Err)
         } else if self.serving.leads() {
             let detail = format!("partition {partition} exists, but cannot be searched yet");
             Err(CallError::unfinished(detail, partition))

@@ -40,12 +40,12 @@ impl Progress {
         Ok(Some(Progress { load, reached: (!is_older).then_some(reached) }))
     }
 
-    /// Returns the progress of everything that is to be loaded.
+    /// Returns the progress of everything that is to be loaded. Further replicas of searched data do not count.
     pub fn collection(&self) -> i64 {
         match &self.reached {
             None => ALL,
             Some(reached) if reached.target_version == 0 => reached.percent.min(99).into(),
-            Some(reached) if reached.waiting == 0 && self.lacks_replicas() => ALL - 1,
+            Some(reached) if reached.waiting == 0 && !reached.failure.is_empty() => ALL - 1,
             Some(reached) if reached.waiting == 0 => ALL,
             Some(reached) => {
                 let (waiting, percent) = (i64::from(reached.waiting), i64::from(reached.percent));
@@ -56,7 +56,7 @@ impl Progress {
     }
 
     /// Whether replicas that a load has added do not search yet.
-    fn lacks_replicas(&self) -> bool {
+    pub(super) fn lacks_replicas(&self) -> bool {
         self.reached.as_ref().is_some_and(|reached| !reached.awaited_replicas.is_empty())
     }
 
@@ -67,8 +67,6 @@ impl Progress {
         }
         Some(match &self.reached {
             Some(reached) if reached.target_version != 0 && reached.partitions.binary_search(&id).is_ok() => ALL,
-            // A new partition has no rows that a search could miss.
-            Some(reached) if reached.target_version != 0 && reached.waiting == 0 => ALL,
             Some(reached) => reached.percent.min(99).into(),
             None => ALL,
         })
@@ -112,19 +110,28 @@ impl QueryCoord {
         schema::collection_name(collection_name)?;
         let view = self.metastore.view(&asked.call).await?;
         let row = named_collection(&view, asked.database(db_name), collection_name)?;
-        let progress = self.percent(&view, row.id, partition_names)?;
+        let mut progress = self.percent(&view, row.id, partition_names)?;
         let whole = Progress::read(&view, row.id)?;
-        if progress < ALL && whole.as_ref().is_some_and(Progress::lacks_replicas) {
-            self.check_new_replicas(row.id)?;
+        if let Some(whole) = whole.as_ref().filter(|_| partition_names.is_empty()) {
+            self.check_given_up(whole)?;
+            // The collection stays loaded, and only those who wait for this load wait for its replicas.
+            progress = progress.min(ALL - i64::from(whole.lacks_replicas()));
         }
         let refresh_progress = whole.map_or(ALL, |whole| self.refresh_percent(&whole));
         Ok(GetLoadingProgressResponse { status: Some(common::Status::default()), progress, refresh_progress })
     }
 
-    /// Fails if the new replicas have made no progress for the time that a load may take.
-    fn check_new_replicas(&self, id: i64) -> Result<(), Rejection> {
-        let Some(why) = self.serving.board.abandoned(id) else { return Ok(()) };
-        let detail = format!("the new replicas do not search, while the others go on: {why}");
+    /// Fails if partitions or new replicas have made no progress for the time that a load may take.
+    fn check_given_up(&self, whole: &Progress) -> Result<(), Rejection> {
+        let id = whole.load.collection_id;
+        let failure = whole.reached.as_ref().map_or("", |reached| &reached.failure);
+        let detail = match self.serving.board.abandoned(id) {
+            _ if !failure.is_empty() => format!("some partitions were given up, while the others go on: {failure}"),
+            Some(why) if whole.lacks_replicas() => {
+                format!("the new replicas do not search, while the others go on: {why}")
+            }
+            _ => return Ok(()),
+        };
         Err(Rejection::CollectionNotLoaded { collection: id.to_string(), detail })
     }
 

@@ -6,7 +6,7 @@
 //! - `plan`: derives the next orders from these; `layout`: the balance policies; `explain`: a plan in words;
 //! - `order`, `request`, `inherit`: an order, and its gRPC call; `sources`: reads segments from DataCoord's state;
 //! - `node`: the client of a node; `switch`: its one call that must not come late;
-//! - `runs`: open orders; `recovery`: the replacement of nodes;
+//! - `runs`: open orders; `load_queue`: the loads of one node; `recovery`: the replacement of nodes;
 //! - `control_loop`: the main loop; `board`: its data for other calls.
 //!
 //! The data on the nodes is not in the log: each leader requests it again before it decides anything. The delegators of
@@ -18,6 +18,7 @@ mod control_loop;
 mod explain;
 mod inherit;
 mod layout;
+mod load_queue;
 mod metrics;
 mod node;
 mod node_data;

@@ -50,6 +50,8 @@ pub enum NodeError {
     /// No answer arrived, so the node may have executed the call.
     #[error("{0}")]
     Unreachable(String),
+    #[error("the node is too busy: it has not taken the target within {0:?}")]
+    Late(Duration),
     #[error("the node answered {code}: {reason}")]
     Refused { code: i32, reason: String },
 }
@@ -77,7 +79,6 @@ pub struct Node {
     pub rested_at: Instant,
     /// When a complete report is due.
     pub whole_at: Instant,
-    pub avoided_until: Option<Instant>,
     /// The task that waits for the end of the node's process.
     pub exit: Option<AbortHandle>,
     /// Its open searches, and when to ask for them again.
@@ -119,7 +120,6 @@ impl Node {
             due: now,
             rested_at: now,
             whole_at: now,
-            avoided_until: None,
             exit: None,
             searches: None,
             searches_at: now,
@@ -182,7 +182,12 @@ pub async fn open_searches(channel: NodeChannel) -> Option<usize> {
 }
 
 /// Executes a call and waits for its end. Loading may take minutes.
-pub async fn carry_out(leader: &Leader, channel: NodeChannel, call: Call) -> Result<(), NodeError> {
+pub async fn carry_out(
+    leader: &Leader,
+    channel: NodeChannel,
+    call: Call,
+    switch_deadline: Duration,
+) -> Result<(), NodeError> {
     // Query nodes obey any caller. A leader that was paused would undo the work of its successor.
     let confirm = || leader.replica().confirm_leader(leader.term());
     if !matches!(call, Call::Sync(_)) {
@@ -198,7 +203,13 @@ pub async fn carry_out(leader: &Leader, channel: NodeChannel, call: Call) -> Res
         }
         Call::Sync(request) => {
             let confirm = async { confirm().await.map_err(|error| Status::aborted(error.to_string())) };
-            within(limits::QUERY_NODE_CALL_WAIT, switch::send(channel, *request, confirm)).await?
+            let (began, sending) = (Instant::now(), switch::send(channel, *request, switch_deadline, confirm));
+            match within(switch_deadline + limits::QUERY_NODE_CALL_WAIT, sending).await {
+                Err(NodeError::Unreachable(_)) if began.elapsed() >= switch_deadline => {
+                    return Err(NodeError::Late(switch_deadline));
+                }
+                answer => answer?,
+            }
         }
         // The nodes read the segment's deletes and bloom filters, or wait for searches that use the old route.
         Call::Route(request) => {

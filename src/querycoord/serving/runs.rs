@@ -1,12 +1,13 @@
 //! Orders that are not complete. Loads wait in a queue for their node, the most urgent first. An order is complete when
 //! the nodes that it changed have confirmed the change, in a report requested after the order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use roost_core::process::backoff::Backoff;
 use tokio::task::AbortHandle;
 
+use super::load_queue::{Key, LoadQueue, Ticket};
 use super::order::{Order, OrderKey, Purpose};
 use super::target::Target;
 use crate::limits;
@@ -15,14 +16,8 @@ use crate::limits;
 const SERVING_REPEATED: Duration = Duration::from_secs(1);
 /// The longest such pause for upkeep, which doubles each time. Nodes ignore statistics that their settings turn off.
 const UPKEEP_REPEATED_MAX: Duration = Duration::from_secs(600);
-/// Maximum number of segments and vchannels that one query node loads at the same time.
-const LOADS_PER_NODE: usize = 32;
 /// An order that has failed this often in a row is reported to operators.
 const FAILURES_REPORTED: u32 = 3;
-
-type Key = (i64, OrderKey);
-/// A place in a queue.
-type Ticket = (Purpose, u64);
 
 /// Tracks orders by collection and subject.
 #[derive(Default)]
@@ -30,7 +25,7 @@ pub struct Runs {
     open: BTreeMap<Key, Run>,
     failed: BTreeMap<Key, Failure>,
     /// By node.
-    queues: BTreeMap<i64, Queue>,
+    queues: BTreeMap<i64, LoadQueue>,
     tickets: u64,
     /// The last orders that do not change a node's report, with their target and time.
     repeatable: BTreeMap<Key, (i64, Instant)>,
@@ -41,6 +36,7 @@ pub struct Runs {
 struct Run {
     order: Order,
     stage: Stage,
+    since: Instant,
 }
 
 enum Stage {
@@ -60,14 +56,8 @@ struct Failure {
     count: u32,
     error: String,
     is_upkeep: bool,
-}
-
-#[derive(Default)]
-struct Queue {
-    waiting: BTreeMap<Ticket, Key>,
-    running: usize,
-    /// Executed orders that need the node's report, oldest first.
-    unconfirmed: VecDeque<(Instant, Key)>,
+    /// The delegator that cannot search the target without this order.
+    delegator: Option<i64>,
 }
 
 fn of<T>(map: &BTreeMap<Key, T>, collection: i64) -> impl Iterator<Item = (&OrderKey, &T)> {
@@ -120,6 +110,29 @@ impl Runs {
         of(&self.open, collection).any(|(_, run)| matches!(run.stage, Stage::Waiting(_)))
     }
 
+    /// Whether a node executes an order of the collection, other than upkeep.
+    pub fn is_running(&self, collection: i64) -> bool {
+        of(&self.open, collection).any(|(_, run)| matches!(run.stage, Stage::Running(_)) && !run.order.is_upkeep())
+    }
+
+    /// Returns the oldest order other than upkeep, whether it was sent, and its age.
+    pub fn oldest(&self, collection: i64) -> Option<(&Order, bool, Duration)> {
+        let runs = of(&self.open, collection).map(|(_, run)| run).filter(|run| !run.order.is_upkeep());
+        let run = runs.min_by_key(|run| run.since)?;
+        Some((&run.order, !matches!(run.stage, Stage::Waiting(_)), run.since.elapsed()))
+    }
+
+    /// Returns the number of an order's failures in a row.
+    pub fn failures(&self, collection: i64, order: &Order) -> u32 {
+        self.failed.get(&(collection, order.key())).map_or(0, |failure| failure.count)
+    }
+
+    /// Returns the delegators whose orders towards the target keep failing.
+    pub fn failing_delegators(&self, collection: i64) -> BTreeSet<i64> {
+        let failures = of(&self.failed, collection).map(|(_, failure)| failure);
+        failures.filter(|failure| failure.count >= FAILURES_REPORTED).filter_map(|failure| failure.delegator).collect()
+    }
+
     /// Returns the delegators that were sent a segment's files and have not answered yet, as subjects of their orders.
     pub fn loading_through(&self, collection: i64) -> BTreeSet<OrderKey> {
         let running = of(&self.open, collection).filter(|(_, run)| matches!(run.stage, Stage::Running(_)));
@@ -154,7 +167,7 @@ impl Runs {
 
     /// Returns the number of a node's running and waiting loads.
     pub fn loading(&self, node: i64) -> usize {
-        self.queues.get(&node).map_or(0, |queue| queue.running + queue.waiting.len())
+        self.queues.get(&node).map_or(0, LoadQueue::len)
     }
 
     /// Adds an order, unless its subject has one. Returns whether it must be sent now, because it needs no queue.
@@ -165,20 +178,20 @@ impl Runs {
         }
         let stage = order.queue().map_or(Stage::Running(None), |(node, purpose)| {
             self.tickets += 1;
-            self.queues.entry(node).or_default().waiting.insert((purpose, self.tickets), key.clone());
+            self.queues.entry(node).or_default().add((purpose, self.tickets), key.clone());
             Stage::Waiting((purpose, self.tickets))
         });
-        self.open.insert(key, Run { order: order.clone(), stage });
+        self.open.insert(key, Run { order: order.clone(), stage, since: Instant::now() });
         order.queue().is_none()
     }
 
     /// Takes the most urgent waiting order whose node has room. It must be sent or cancelled.
     pub fn take(&mut self) -> Option<(i64, Order)> {
-        let free = self.queues.values_mut().filter(|queue| queue.running < LOADS_PER_NODE && !queue.waiting.is_empty());
-        let queue = free.min_by_key(|queue| queue.waiting.keys().next().copied())?;
-        let (_, key) = queue.waiting.pop_first()?;
+        let ready = self.queues.values_mut().filter_map(|queue| Some((queue.first()?, queue)));
+        let (ticket, queue) = ready.min_by_key(|(ticket, _)| *ticket)?;
+        let key = queue.start(ticket)?;
         let run = self.open.get_mut(&key)?;
-        (run.stage, queue.running) = (Stage::Running(None), queue.running + 1);
+        run.stage = Stage::Running(None);
         Some((key.0, run.order.clone()))
     }
 
@@ -237,7 +250,15 @@ impl Runs {
         if let Err(error) = outcome {
             let (retry_at, error) = (now + backoff.pause(), format!("{order}: {error}"));
             let is_upkeep = order.is_upkeep();
-            self.failed.insert(key, Failure { backoff, retry_at, count: count.saturating_add(1), error, is_upkeep });
+            let delegator = match order {
+                Order::Load { purpose: Purpose::Drain | Purpose::Balance, .. } => None,
+                Order::Load { .. } | Order::Route { .. } | Order::Watch { .. } | Order::Sync { .. } => {
+                    Some(order.callee())
+                }
+                _ => None,
+            };
+            let count = count.saturating_add(1);
+            self.failed.insert(key, Failure { backoff, retry_at, count, error, is_upkeep, delegator });
             return;
         }
         if order.is_upkeep() {
@@ -245,18 +266,18 @@ impl Runs {
         }
         order.nodes().for_each(|node| self.queues.entry(node).or_default().unconfirmed.push_back((now, key.clone())));
         let stage = Stage::Done { at: now, nodes: order.nodes().collect() };
-        self.open.insert(key, Run { order: order.clone(), stage });
+        self.open.insert(key, Run { order: order.clone(), stage, since: now });
     }
 
     /// Forgets an order, and aborts its call.
     pub fn cancel(&mut self, key: &Key) {
-        let Some(Run { order, stage }) = self.open.remove(key) else { return };
+        let Some(Run { order, stage, .. }) = self.open.remove(key) else { return };
         if let Stage::Running(Some(task)) = &stage {
             task.abort();
         }
         match (stage, order.queue().and_then(|(node, _)| self.queues.get_mut(&node))) {
-            (Stage::Waiting(ticket), Some(queue)) => _ = queue.waiting.remove(&ticket),
-            (Stage::Running(_), Some(queue)) => queue.running = queue.running.saturating_sub(1),
+            (Stage::Waiting(ticket), Some(queue)) => _ = queue.remove(ticket),
+            (Stage::Running(_), Some(queue)) => queue.end(key.0),
             _ => {}
         }
     }
@@ -278,7 +299,7 @@ impl Runs {
 
     /// Processes a node's report that was requested at `asked`. Returns the collections whose orders it completes.
     pub fn confirm(&mut self, node: i64, asked: Instant) -> Vec<i64> {
-        let Some(Queue { unconfirmed, .. }) = self.queues.get_mut(&node) else { return Vec::new() };
+        let Some(LoadQueue { unconfirmed, .. }) = self.queues.get_mut(&node) else { return Vec::new() };
         let mut completed = Vec::new();
         for (_, key) in unconfirmed.drain(..unconfirmed.partition_point(|(done, _)| *done <= asked)) {
             if let Some(Run { stage: Stage::Done { at, nodes }, .. }) = self.open.get_mut(&key)

@@ -4,6 +4,8 @@
 //! time after it has confirmed its term, so only the node's own clock can stop a late switch. The leader opens the call
 //! with a deadline, confirms its term once the node has seen that, and only then sends the request. A node drops a
 //! request that comes after its deadline, and the next leader waits for as long.
+//!
+//! A busy node needs a longer deadline. The leader commits that for the collection first, so that the next one knows.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -24,29 +26,36 @@ use super::order::{Order, OrderKey};
 
 /// How long a node waits for the request of a switch. A leader of another version relies on this value.
 pub const SWITCH_DEADLINE: Duration = Duration::from_secs(3);
+/// The same where switches are slow. It allows for the two calls of a node that is just not silent.
+pub const SLOW_SWITCH_DEADLINE: Duration = Duration::from_secs(12);
+
+pub fn deadline(is_slow: bool) -> Duration {
+    if is_slow { SLOW_SWITCH_DEADLINE } else { SWITCH_DEADLINE }
+}
 
 /// The time after an election in which a switch of the previous leader may still be executed.
 pub struct LateSwitches {
-    until: Instant,
+    elected: Instant,
     /// The delegators that this leader has started in that time. The previous one did not know them.
     own: BTreeSet<(i64, OrderKey)>,
 }
 
 impl LateSwitches {
     pub fn since(elected: Instant) -> Self {
-        LateSwitches { until: elected + SWITCH_DEADLINE, own: BTreeSet::new() }
+        LateSwitches { elected, own: BTreeSet::new() }
     }
 
     /// Notes a planned order, and returns the time before which it must not be given.
-    pub fn holds(&mut self, collection: i64, order: &Order) -> Option<Instant> {
-        if Instant::now() >= self.until {
+    pub fn holds(&mut self, collection: i64, order: &Order, are_slow: bool) -> Option<Instant> {
+        let until = self.elected + deadline(are_slow);
+        if Instant::now() >= until {
             return None;
         }
         if matches!(order, Order::Watch { .. }) {
             self.own.insert((collection, order.key()));
         }
         let is_held = matches!(order, Order::Sync { .. }) && !self.own.contains(&(collection, order.key()));
-        is_held.then_some(self.until)
+        is_held.then_some(until)
     }
 }
 
@@ -54,6 +63,7 @@ impl LateSwitches {
 pub async fn send(
     channel: NodeChannel,
     request: SyncDistributionRequest,
+    deadline: Duration,
     confirm: impl Future<Output = Result<(), Status>>,
 ) -> Result<Response<common::Status>, Status> {
     let (opened, is_open) = oneshot::channel();
@@ -69,13 +79,14 @@ pub async fn send(
         }
         Ok(())
     };
-    let (answer, ()) = tokio::try_join!(open(channel, opened, released), admit)?;
+    let (answer, ()) = tokio::try_join!(open(channel, deadline, opened, released), admit)?;
     Ok(answer)
 }
 
 /// Makes the call before its request is known. Signals `opened` when the connection has taken the call's headers.
 async fn open(
     channel: NodeChannel,
+    deadline: Duration,
     opened: oneshot::Sender<()>,
     request: oneshot::Receiver<SyncDistributionRequest>,
 ) -> Result<Response<common::Status>, Status> {
@@ -84,7 +95,7 @@ async fn open(
         stream::iter(request.await)
     });
     let mut call = Request::new(body.flatten());
-    call.set_timeout(SWITCH_DEADLINE);
+    call.set_timeout(deadline);
     let mut grpc = Grpc::new(channel);
     grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
     let path = PathAndQuery::from_static("/milvus.proto.query.QueryNode/SyncDistribution");

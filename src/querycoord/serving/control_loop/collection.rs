@@ -1,5 +1,6 @@
 //! Checks one collection: updates its target, makes a plan, records the progress, and gives the orders.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,6 +20,8 @@ use super::handoff::{HandoffDelay, is_handoff};
 use super::pursuit::TargetPursuit;
 use super::record::waiting;
 use super::restarts::Suspicions;
+use super::stalled::LoadTimer;
+use super::troubles::Troubles;
 use super::{CollectionHealth, LeaderState};
 use crate::limits;
 
@@ -39,9 +42,10 @@ pub(super) struct Known {
     /// When the target was read, and how long the next read must wait.
     pub read_at: Instant,
     rest: Duration,
-    /// The progress of partitions that are not searched yet, and the time of the last progress.
-    pub done: usize,
-    pub moved_at: Instant,
+    pub timer: LoadTimer,
+    pub troubles: Troubles,
+    /// The version of the last target for which callers wait: it changes the partitions, or was read for a call.
+    awaited_version: i64,
     /// The data that the last plan puts on each worker.
     shares: Vec<(i64, Share)>,
     /// An operator's transfers, and when they expire.
@@ -64,8 +68,9 @@ impl Known {
             load,
             read_at: now,
             rest,
-            done: 0,
-            moved_at: now,
+            timer: LoadTimer::start(),
+            troubles: Troubles::default(),
+            awaited_version: 0,
             shares,
             pins,
             health,
@@ -101,6 +106,7 @@ impl LeaderState<'_> {
         }
         self.hold_back_restarts(id, &mut made);
         let recorded = self.record(&facts, &target, &replica_nodes, &made);
+        self.record_slow_switches(id, facts.recorded.has_slow_switches)?;
         self.count(id, made.shares());
         self.show_workers(id, &replica_nodes, &made);
         self.give(id, target.version, &made.orders);
@@ -123,6 +129,8 @@ impl LeaderState<'_> {
             (facts.recorded.target_version != 0, replica_nodes.len(), made.answering);
         let lag = known.pursuit.lag();
         let took = began.elapsed();
+        let given_up = &facts.recorded.failure;
+        let failure = failure.or((!given_up.is_empty()).then(|| format!("a part of it was given up: {given_up}")));
         known.health = CollectionHealth { is_loaded, replicas, answering, failure, lag, time_ms, took };
         known.pins.take_if(|(_, until)| *until < began);
         known.handoff.end().into_iter().for_each(|end| self.agenda.schedule(id, end));
@@ -134,7 +142,7 @@ impl LeaderState<'_> {
             self.check_later(id);
         }
         let able = replica_nodes.iter().any(ReplicaNodes::can_serve);
-        self.give_up_stalled(id, &facts, &target, &made, able)
+        self.end_stalled(id, &facts, &target, &made, able)
     }
 
     /// Keeps the target while its orders advance, and until its record is committed. The plan that finds it searched
@@ -190,16 +198,6 @@ impl LeaderState<'_> {
         self.views.get(&node).is_some_and(|view| view.unknown)
     }
 
-    /// Returns what a plan waits for that no order can bring about.
-    fn awaited(&self, id: i64, made: &Plan) -> Option<String> {
-        if made.ready || made.stuck.is_some() {
-            return made.stuck.clone();
-        }
-        let distribution = self.task.board.of(id);
-        let late = distribution.delegators.iter().find(|one| one.shard.catching_up)?;
-        Some(format!("node {} still reads old messages of {}", late.node, late.channel))
-    }
-
     /// Tells operators why a load has no plan.
     fn wait_for(&mut self, id: i64, why: &str) {
         if self.task.board.set_wait(id, Some(why.to_owned())) {
@@ -214,7 +212,9 @@ impl LeaderState<'_> {
         self.give_way(id);
         self.known.get_mut(&id).into_iter().for_each(|known| known.handoff = HandoffDelay::Over);
         self.renew_at_once(id);
-        Ok(self.inputs(id)?.map(|(_, target)| target.version))
+        let version = self.inputs(id)?.map(|(_, target)| target.version);
+        self.known.get_mut(&id).into_iter().zip(version).for_each(|(known, version)| known.awaited_version = version);
+        Ok(version)
     }
 
     /// Releases the data of a load that has ended. Returns whether another load may begin.
@@ -272,7 +272,7 @@ impl LeaderState<'_> {
     /// Reads the target again if it may have changed. Delegators get a new version only if the change affects searches.
     fn renew_target(&mut self, view: &View<'_>, id: i64, facts: &Arc<Facts>) -> io::Result<Option<Arc<Target>>> {
         // Timestamps may be ahead of this node's clock.
-        self.version = self.version.max(facts.load_began());
+        self.version = self.version.max(facts.load_began()).max(facts.recorded.target_version);
         let (began, version) = (Instant::now(), self.next_version());
         let known = self.known.entry(id).or_insert_with(Known::new);
         known.facts = Some(facts.clone());
@@ -302,6 +302,8 @@ impl LeaderState<'_> {
         }
         known.handoff = HandoffDelay::Idle;
         let is_inherited = old.is_none() && facts.recorded.target_version != 0;
+        let changes_partitions =
+            new.partitions != *old.as_ref().map_or(&facts.recorded.partitions, |old| &old.partitions);
         let kept = old.filter(|old| match old.change_to(&new) {
             Change::Nothing => true,
             Change::Positions => old.made.elapsed() < limits::SERVING_POSITIONS_INTERVAL,
@@ -309,8 +311,11 @@ impl LeaderState<'_> {
         });
         known.pursuit.take_newest(kept.is_none());
         (new.version, new.made) = kept.map_or((version, new.made), |old| (old.version, old.made));
+        if changes_partitions {
+            known.awaited_version = new.version;
+        }
         if known.load != facts.load {
-            known.moved_at = began;
+            known.timer = LoadTimer::start();
         }
         known.target = Some(Arc::new(new));
         known.load = facts.load.clone();
@@ -345,16 +350,20 @@ impl LeaderState<'_> {
         let settings = &self.config.query;
         let is_strict = settings.strict_group_isolation;
         let replica_nodes = replica_nodes(&facts.load, &facts.recorded, &self.views, &self.homes, is_strict);
+        let nodes = known.map_or(Cow::Borrowed(&self.views), |known| known.troubles.amend(&self.views));
         let made = plan(&PlanInput {
             target,
             replica_nodes: &replica_nodes,
-            nodes: &self.views,
+            nodes: &nodes,
             distribution: &self.task.board.of(id),
             totals: &self.totals,
             counted: known.map_or(&[], |known| &known.shares),
             owners: &facts.owners,
             recorded: &facts.recorded,
             busy: &self.runs.busy(id),
+            failing: &self.runs.failing_delegators(id),
+            awaited_version: known.map_or(0, |known| known.awaited_version),
+            is_overdue: known.is_some_and(|known| known.timer.is_overdue),
             pins: pins.unwrap_or(&Pins::default()),
             policy,
             settings,

@@ -4,7 +4,8 @@
 //! - `agenda`: what to check next; `collection`: one check; `facts`: its input from the tables; `orders`: its output;
 //! - `pursuit` and `handoff`: when a newer target is taken; `record`: what a check commits;
 //! - `nodes`: sessions and reports; `operator`: the operators' questions and transfers;
-//! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment.
+//! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment;
+//! - `troubles`: what a collection's failed orders have shown, and what it waits for.
 
 mod agenda;
 mod collection;
@@ -17,6 +18,7 @@ mod pursuit;
 mod record;
 mod restarts;
 mod stalled;
+mod troubles;
 
 pub use nodes::live;
 pub use operator::{CollectionHealth, Transfer};

@@ -249,16 +249,14 @@ impl LeaderState<'_> {
 
     /// Updates the nodes as the planner sees them.
     pub(super) fn view_nodes(&mut self) {
-        let now = Instant::now();
         let view = |(id, node): (&i64, &Node)| {
             let view = NodeView {
                 is_worker: !node.worker.is_embedded(),
                 is_streamer: node.worker.is_streamer(),
                 leaving: node.worker.draining || node.is_silent,
                 silent: node.is_silent,
-                avoided: node.worker.frozen
-                    || !node.has_reported
-                    || node.avoided_until.is_some_and(|until| until > now),
+                avoided: node.worker.frozen || !node.has_reported,
+                exhausted: false,
                 unknown: !node.has_reported,
                 loading: self.runs.loading(*id),
                 channels: node.last.channels,

@@ -1,10 +1,10 @@
 //! Sends orders to query nodes, and handles their results.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::error::code::{INTERNAL, OUT_OF_RESOURCES, SEGMENT_NOT_FOUND};
+use roost_core::error::code::{INTERNAL, SEGMENT_NOT_FOUND};
 
 use super::super::node::{self, Node, NodeError};
 use super::super::order::{Lack, Order};
@@ -22,9 +22,10 @@ impl LeaderState<'_> {
     /// Queues the loads of a plan, and sends its other orders.
     pub(super) fn give(&mut self, id: i64, version: i64, orders: &[Order]) {
         let mut direct = Vec::new();
+        let are_slow = self.known.get(&id).is_some_and(|known| known.troubles.has_slow_switches);
         for order in orders {
             // It is planned again then, because a late order may remove a route meanwhile.
-            if let Some(until) = self.late_switches.holds(id, order) {
+            if let Some(until) = self.late_switches.holds(id, order, are_slow) {
                 self.agenda.schedule(id, until);
                 continue;
             }
@@ -103,7 +104,8 @@ impl LeaderState<'_> {
 
     /// Whether an order that may have waited in a queue still makes sense.
     fn is_current(&self, id: i64, target: &Target, order: &Order) -> bool {
-        let is_open = |node: &i64| self.views.get(node).is_some_and(|view| view.is_open());
+        let is_exhausted = |node: i64| self.known.get(&id).is_some_and(|known| known.troubles.is_exhausted(node));
+        let is_open = |node: &i64| self.views.get(node).is_some_and(|view| view.is_open()) && !is_exhausted(*node);
         match order {
             Order::Watch { node, .. } => is_open(node),
             Order::Load { worker, .. } if !is_open(worker) => false,
@@ -176,9 +178,9 @@ impl LeaderState<'_> {
             return self.agenda.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
         };
         tracing::debug!(collection, %order, "sending an order to a query node");
-        let leader = self.leader.clone();
+        let (leader, switch_deadline) = (self.leader.clone(), self.switch_deadline(collection));
         let task = self.calls.spawn(async move {
-            let outcome = node::carry_out(&leader, channel, call).await;
+            let outcome = node::carry_out(&leader, channel, call, switch_deadline).await;
             Ended::Ordered { collection, order, outcome }
         });
         self.runs.sent(&key, task);
@@ -193,18 +195,10 @@ impl LeaderState<'_> {
         order.nodes().for_each(|node| self.nodes.get_mut(&node).into_iter().for_each(Node::refresh_soon));
         let Err(error) = outcome else { return };
         tracing::warn!(collection, %order, %error, "query node failed an order");
-        if let NodeError::Refused { code, .. } = error {
-            // An index that does not fit must not keep smaller segments away.
-            if OUT_OF_RESOURCES.contains(&code)
-                && !order.is_upkeep()
-                && let Some(node) = self.nodes.get_mut(&order.worker().unwrap_or(order.callee()))
-            {
-                node.avoided_until = Some(Instant::now() + Duration::from_millis(self.config.query.exhausted_pause_ms));
-            }
-            // The segment's files are deleted, or the node may already have a newer schema.
-            if code == SEGMENT_NOT_FOUND || code == INTERNAL {
-                self.renew(collection);
-            }
+        self.note_failure(collection, order, &error);
+        // The segment's files are deleted, or the node may already have a newer schema.
+        if matches!(error, NodeError::Refused { code: SEGMENT_NOT_FOUND | INTERNAL, .. }) {
+            self.renew(collection);
         }
         self.agenda.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
     }

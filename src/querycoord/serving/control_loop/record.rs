@@ -44,7 +44,7 @@ impl LeaderState<'_> {
             .collect();
         let replicas = served.iter().map(store::ServingReplica::from).collect::<Vec<_>>() != recorded.replicas;
         let read = searched.as_ref().map_or(&recorded.partitions, |searched| &searched.partitions);
-        let waits = waiting(target, read);
+        let waits = requested(recorded, target, read);
         let waiting = Waiting { partitions: waits, percent: made.percent };
         let progress = waiting.partitions != recorded.waiting || (waits > 0 && waiting.percent > recorded.percent);
         if !(searched.is_some() || replicas || progress) {
@@ -88,6 +88,17 @@ fn searched(recorded: &store::Serving, target: &Target, made: &Plan) -> Option<S
         ServedTarget { version: recorded.target_version, channels: recorded.channels.clone(), partitions }
     };
     (searched.channels != recorded.channels || searched.partitions != recorded.partitions).then_some(searched)
+}
+
+/// Returns the number of partitions for which load requests wait. A partition that was created is none of them.
+fn requested(recorded: &store::Serving, target: &Target, searched: &[i64]) -> u32 {
+    let is_open = |id: &&i64| target.has_partition(**id) && searched.binary_search(id).is_err();
+    match recorded.requested_partitions.as_slice() {
+        _ if recorded.target_version == 0 => waiting(target, searched),
+        // Older apply versions record only their number.
+        [] => waiting(target, searched).min(recorded.waiting),
+        listed => u32::try_from(listed.iter().filter(is_open).count()).unwrap_or(u32::MAX),
+    }
 }
 
 /// Returns the number of the target's partitions that are not among the searched ones.

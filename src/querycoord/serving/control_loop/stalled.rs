@@ -1,21 +1,38 @@
-//! Gives up loads that make no progress. Otherwise their callers would wait for ever, and one partition that does not
-//! fit would keep the delegators from every later target.
+//! Ends loads that make no progress. Otherwise their callers would wait for ever, and one partition that does not fit
+//! would keep the delegators from every later target. A load that some replica searches is completed without the other
+//! replicas. Of any other load, what a request has added is given up.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::state::{Command, LoadCommand, ReleaseCollection, ReleasePartitions};
+use roost_core::state::{Command, GIVE_UP_SINCE, GiveUpLoad, LoadCommand, ReleaseCollection};
 
 use super::super::plan::Plan;
 use super::super::target::Target;
 use super::LeaderState;
 use super::facts::Facts;
 
+/// The time since a load has last advanced.
+pub(super) struct LoadTimer {
+    moved_at: Instant,
+    /// The finished steps of the last plan.
+    done: usize,
+    /// Whether an order has failed in that time.
+    pub has_failed: bool,
+    /// Whether the load does without the replicas that do not search it.
+    pub is_overdue: bool,
+}
+
+impl LoadTimer {
+    pub fn start() -> Self {
+        LoadTimer { moved_at: Instant::now(), done: 0, has_failed: false, is_overdue: false }
+    }
+}
+
 impl LeaderState<'_> {
-    /// Releases what was requested and has made no progress for a long time. Waiting callers get the reason. `able`
-    /// says whether any replica has nodes.
-    pub(super) fn give_up_stalled(
+    /// Waiting callers get the reason. `able` says whether any replica has nodes.
+    pub(super) fn end_stalled(
         &mut self,
         id: i64,
         facts: &Facts,
@@ -24,52 +41,49 @@ impl LeaderState<'_> {
         able: bool,
     ) -> io::Result<()> {
         let board = &self.task.board;
-        let Some(known) = self.known.get_mut(&id) else { return Ok(()) };
-        // Nodes may join later, or be busy with other collections.
-        let waits = !able || made.deferred || (self.runs.is_waiting(id) && board.trouble(id).is_none());
-        let is_loading = facts.recorded.target_version == 0 || facts.recorded.waiting > 0;
+        let Some(timer) = self.known.get_mut(&id).map(|known| &mut known.timer) else { return Ok(()) };
+        // Nodes may join later, or be busy with other collections. A load's own backlog is no excuse.
+        let is_queued = (made.deferred || self.runs.is_waiting(id)) && !self.runs.is_running(id);
+        let waits = !able || (is_queued && !timer.has_failed && made.stuck.is_none());
         let lacks_replicas = !facts.recorded.awaited_replicas.is_empty() && !made.replicated;
-        let is_complete = !lacks_replicas && (!is_loading || made.ready);
-        if waits || is_complete || made.done != known.done {
-            known.done = made.done;
-            known.moved_at = Instant::now();
+        if waits || (!made.is_loading && !lacks_replicas) || made.done > timer.done {
+            *timer = LoadTimer { is_overdue: timer.is_overdue && made.is_loading, ..LoadTimer::start() };
         }
-        if known.moved_at.elapsed() < Duration::from_millis(self.config.query.load_timeout_ms) {
+        timer.done = made.done;
+        if timer.moved_at.elapsed() < Duration::from_millis(self.config.query.load_timeout_ms) {
             return Ok(());
         }
-        let why = self.runs.failure(id).or_else(|| board.obstacle(id));
-        let why = why.unwrap_or_else(|| "no query node could load it".to_owned());
-        let Some(release) = self.release_of(facts, target)? else {
+        timer.is_overdue = made.is_loading && made.is_searched;
+        let reason = self.runs.failure(id).or_else(|| board.obstacle(id));
+        let reason = reason.unwrap_or_else(|| "no query node could load it".to_owned());
+        let partitions = self.hopeless(id, facts, target);
+        if made.is_searched || (facts.recorded.target_version != 0 && partitions.is_empty()) {
             // New replicas stay, because the others go on serving. Only the callers stop waiting.
             if lacks_replicas {
-                board.set_abandoned(id, Some(why));
+                board.set_abandoned(id, Some(reason));
             }
             return Ok(());
+        }
+        tracing::warn!(collection = id, percent = made.percent, reason, "a load makes no progress; giving it up");
+        board.set_abandoned(id, Some(reason.clone()));
+        let command = if facts.recorded.target_version == 0 && self.leader.view()?.apply_version()? < GIVE_UP_SINCE {
+            LoadCommand::ReleaseCollection(ReleaseCollection { collection_id: id })
+        } else {
+            LoadCommand::GiveUp(GiveUpLoad { collection_id: id, load_ts: facts.load.updated_ts, partitions, reason })
         };
-        tracing::warn!(collection = id, percent = made.percent, why, "a load makes no progress; giving it up");
-        board.set_abandoned(id, Some(why));
-        self.propose(id, Command::Load(release));
+        self.propose(id, Command::Load(command));
         Ok(())
     }
 
-    /// Returns the command that takes back the request. After a request for partitions, those that are searched
-    /// already stay, and so do those that were created later.
-    fn release_of(&self, facts: &Facts, target: &Target) -> io::Result<Option<LoadCommand>> {
-        let collection_id = facts.load.collection_id;
-        let whole = LoadCommand::ReleaseCollection(ReleaseCollection { collection_id });
-        if facts.recorded.target_version == 0 {
-            return Ok(Some(whole));
+    /// Returns the requested partitions that lack segments, so that the others can go on. If none does, returns all.
+    fn hopeless(&self, id: i64, facts: &Facts, target: &Target) -> Vec<i64> {
+        let (distribution, mut lacking) = (self.task.board.of(id), BTreeSet::new());
+        for (name, channel) in &target.channels {
+            let is_routed = |id: &i64| distribution.delegators_of(name).any(|one| one.shard.routes.contains_key(id));
+            lacking.extend(channel.sealed.iter().filter(|(id, _)| !is_routed(id)).map(|(_, sealed)| sealed.partition));
         }
-        let segments = target.channels.values().flat_map(|channel| channel.sealed.values());
-        let mut waiting: BTreeSet<i64> = segments.map(|sealed| sealed.partition).collect();
-        waiting.retain(|id| facts.recorded.partitions.binary_search(id).is_err());
-        let requested_ts = if facts.load.requested_ts > 0 { facts.load.requested_ts } else { facts.load.updated_ts };
-        let mut requested = self.leader.view()?.partitions(collection_id)?;
-        requested.retain(|partition| waiting.contains(&partition.id) && partition.created_ts <= requested_ts);
-        let partitions: Vec<i64> = requested.iter().map(|partition| partition.id).collect();
-        let release = ReleasePartitions { collection_id, partitions, ts: facts.load.updated_ts.saturating_add(1) };
-        // A collection with fewer partitions would count as loaded, and its callers would succeed. Milvus releases too.
-        let command = if facts.recorded.is_whole_awaited { whole } else { LoadCommand::ReleasePartitions(release) };
-        Ok((!requested.is_empty()).then_some(command))
+        let requested = facts.recorded.unsearched_requests().filter(|id| target.has_partition(*id));
+        let (incomplete, complete): (Vec<i64>, Vec<i64>) = requested.partition(|id| lacking.contains(id));
+        if incomplete.is_empty() { complete } else { incomplete }
     }
 }

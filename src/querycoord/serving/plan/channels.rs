@@ -88,6 +88,7 @@ impl<'s> Planner<'s> {
             }
             if shard.serviceable {
                 self.plan.lags = true;
+                self.lagging.push((lane, *delegator, is_complete));
                 self.plan.lagging_workers.extend(shard.routes.values());
             }
             if (is_complete || mutation::active("sync-before-load")) && self.may_switch && !shard.catching_up {
@@ -113,7 +114,7 @@ impl<'s> Planner<'s> {
         let is_open = |node: &i64| self.node(*node).is_open() && self.stays(nodes, name, *node);
         match nodes.streamers.iter().copied().filter(is_open).min_by_key(cost) {
             Some(node) => self.order(Order::Watch { channel: name.to_owned(), node, replica: nodes.replica }),
-            None => self.plan.stuck = Some(format!("replica {} has no streaming node for {name}", nodes.replica)),
+            None => self.set_stuck(nodes, format!("replica {} has no streaming node for {name}", nodes.replica)),
         }
     }
 

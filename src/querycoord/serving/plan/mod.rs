@@ -5,12 +5,14 @@
 //! the target is released last, when no delegator uses it.
 //!
 //! - `channels`: delegators; `segments`: loads, routes and moves; `release`: data that is no longer needed;
-//! - `upkeep`: indexes and statistics of loaded data; `leftovers`: data of an earlier load.
+//! - `upkeep`: indexes and statistics of loaded data; `leftovers`: data of an earlier load;
+//! - `troubled`: replicas that cannot follow the target.
 
 mod channels;
 mod leftovers;
 mod release;
 mod segments;
+mod troubled;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +42,8 @@ pub struct NodeView {
     pub silent: bool,
     /// Whether the node keeps its data but gets no more.
     pub avoided: bool,
+    /// Whether it is avoided because it had no memory or disk space for data of this collection.
+    pub exhausted: bool,
     /// Whether its first report is missing, so that it may have any segment.
     pub unknown: bool,
     /// The number of its running and waiting loads.
@@ -81,6 +85,12 @@ pub struct PlanInput<'s> {
     pub recorded: &'s store::Serving,
     /// The subjects whose orders are not complete or wait for their next attempt, with the worker of a load.
     pub busy: &'s BTreeMap<OrderKey, Option<i64>>,
+    /// The delegators whose orders keep failing.
+    pub failing: &'s BTreeSet<i64>,
+    /// Callers wait until no delegator searches a target before this version.
+    pub awaited_version: i64,
+    /// Whether a load has waited so long that it does without the replicas that do not search it.
+    pub is_overdue: bool,
     pub pins: &'s Pins,
     pub policy: SegmentPolicy,
     pub settings: &'s Query,
@@ -106,6 +116,10 @@ pub struct Plan {
     pub restarts: Vec<Restart>,
     /// Whether every vchannel is searched according to the target.
     pub ready: bool,
+    /// Whether the target has partitions that are not recorded as searched, or a load request waits.
+    pub is_loading: bool,
+    /// Whether some replica searches the target for each vchannel.
+    pub is_searched: bool,
     /// Whether a load has added replicas, and they and all others that have nodes search the target with their own.
     pub replicated: bool,
     /// Whether a delegator answers searches from an older target, and the workers to which such delegators have routes.
@@ -176,8 +190,12 @@ struct Planner<'s> {
     readers: BTreeMap<(i64, &'s str), Reader<'s>>,
     /// By position: the copies of target segments that a delegator uses or is about to use.
     used: Vec<bool>,
-    /// By position: the number of replicas that answer for each vchannel.
-    answering: Vec<usize>,
+    /// The vchannels that a replica answers for, as their position and the replica.
+    answering: BTreeSet<(usize, i64)>,
+    /// The replicas that lack nodes for a part of the target.
+    stuck: BTreeSet<i64>,
+    /// The delegators that answer from an older target, and whether they have the routes for this one.
+    lagging: Vec<(ReplicaShard<'s>, &'s Delegator, bool)>,
     /// The required steps for data that was not searchable before.
     wanted: usize,
     /// False while the record names a partition that the target lacks. A load of it would count as complete at once.
@@ -193,10 +211,19 @@ pub fn plan(scene: &PlanInput<'_>) -> Plan {
 
 /// Plans with data that all belongs to the present load.
 fn plan_own(scene: &PlanInput<'_>) -> Plan {
-    let (used, answering) = (vec![false; scene.distribution.copies.len()], vec![0; scene.target.channels.len()]);
-    let may_switch = scene.recorded.partitions.iter().all(|id| scene.target.has_partition(*id));
-    let mut planner =
-        Planner { scene, plan: Plan::default(), readers: BTreeMap::new(), used, answering, wanted: 0, may_switch };
+    let PlanInput { target, recorded, .. } = scene;
+    let grows = target.partitions.iter().any(|id| recorded.partitions.binary_search(id).is_err());
+    let mut planner = Planner {
+        scene,
+        plan: Plan { is_loading: recorded.target_version == 0 || recorded.waiting > 0 || grows, ..Plan::default() },
+        readers: BTreeMap::new(),
+        used: vec![false; scene.distribution.copies.len()],
+        answering: BTreeSet::new(),
+        stuck: BTreeSet::new(),
+        lagging: Vec::new(),
+        wanted: 0,
+        may_switch: recorded.partitions.iter().all(|id| target.has_partition(*id)),
+    };
     let mut replicas = Vec::with_capacity(scene.replica_nodes.len());
     for nodes in scene.replica_nodes {
         let mut layout = planner.layout(nodes);
@@ -204,9 +231,11 @@ fn plan_own(scene: &PlanInput<'_>) -> Plan {
         planner.place(&lanes, &mut layout);
         replicas.push((lanes, layout));
     }
+    planner.stop_lagging();
     planner.release_unused();
     planner.define_late_index();
     planner.judge();
+    planner.withhold_outdated(if grows && planner.plan.ready { target.version } else { recorded.target_version });
     for (lanes, mut layout) in replicas {
         if scene.balances && planner.plan.settled {
             let moves_channels = scene.settings.auto_balance_channels && planner.follow_logs(&lanes);
@@ -249,19 +278,23 @@ impl Planner<'_> {
     /// Computes the progress.
     fn judge(&mut self) {
         let PlanInput { replica_nodes, target, recorded, .. } = self.scene;
-        let able = replica_nodes.iter().filter(|nodes| !nodes.streamers.is_empty()).count();
         let read = |name: &String| {
             replica_nodes.iter().filter(|nodes| self.readers.contains_key(&(nodes.replica, name.as_str()))).count()
         };
         let fewest = target.channels.keys().map(read).min().unwrap_or(0);
-        // A first load, also of partitions, needs every delegator: proxies use any. Later, one is enough.
-        let grows = target.partitions.iter().any(|id| recorded.partitions.binary_search(id).is_err());
-        let is_loading = recorded.target_version == 0 || recorded.waiting > 0 || grows;
+        let reads_all = |nodes: &ReplicaNodes| {
+            target.channels.keys().all(|name| self.readers.contains_key(&(nodes.replica, name.as_str())))
+        };
+        let is_spread = replica_nodes.iter().all(|nodes| reads_all(nodes) || self.is_troubled(nodes));
+        let answering = |at: usize| self.answering.range((at, i64::MIN)..=(at, i64::MAX)).count();
+        let answering = (0..target.channels.len()).map(answering).min().unwrap_or(0);
         let replicated = !recorded.awaited_replicas.is_empty() && self.is_replicated();
         let plan = &mut self.plan;
         plan.replicated = replicated;
-        plan.ready = if is_loading { fewest >= able.max(1) && !plan.lags } else { fewest >= 1 };
-        plan.answering = self.answering.iter().copied().min().unwrap_or(0);
+        plan.is_searched = fewest >= 1;
+        // Proxies use any delegator that answers, so none may lack a new partition.
+        plan.ready = plan.is_searched && (!plan.is_loading || (is_spread && !plan.lags));
+        plan.answering = answering;
         let is_quiet = plan.orders.is_empty() && !plan.deferred && self.readers.values().all(|reader| reader.alone);
         plan.settled = fewest.min(plan.answering) == replica_nodes.len() && is_quiet;
         plan.percent = u32::try_from(plan.done.saturating_mul(100) / self.wanted.max(1)).unwrap_or(99).min(99);

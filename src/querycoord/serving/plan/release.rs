@@ -101,6 +101,15 @@ impl Planner<'_> {
             return None;
         }
         if !channel.sealed.contains_key(segment) {
+            // A replica that will not search soon must not hold up a release.
+            let is_idle = |nodes: &ReplicaNodes| {
+                self.is_troubled(nodes)
+                    && !nodes.streamers.iter().any(|node| self.node(*node).unknown)
+                    && self.is_served_without(nodes.replica, name)
+            };
+            if matches!(reader, Some(None)) && users().next().is_none() && nodes.is_some_and(is_idle) {
+                return Some(None);
+            }
             let is_needed =
                 users().any(|one| !self.reads(one)) || reader.is_some_and(|one| one.is_none_or(|one| !one.alone));
             return (!is_needed).then(|| users().next().or(reader.flatten().map(|one| one.leader)).map(|one| one.node));

@@ -8,6 +8,7 @@ use super::super::order::{Order, OrderKey, Purpose};
 use super::super::replica_nodes::ReplicaNodes;
 use super::super::seek::seeker;
 use super::super::target::{Channel, Sealed};
+use super::troubled::without_worker;
 use super::{Planner, ReplicaShard, Restart};
 
 impl Planner<'_> {
@@ -71,7 +72,7 @@ impl Planner<'_> {
             };
             layout.push(Placement { segment, channel: lane.at, rows: sealed.rows, route, worker, reason });
         }
-        self.answering[lane.at] += usize::from(answers);
+        self.answering.extend(answers.then_some((lane.at, lane.nodes.replica)));
         is_complete
     }
 
@@ -155,15 +156,13 @@ impl Planner<'_> {
             let allowed = |node| self.allows(lane, segment, node);
             let unrouted = layout.best(channel, |node| allowed(node) && routes.iter().all(|(to, _)| *to != node));
             let Some(worker) = unrouted.or_else(|| layout.best(channel, allowed)) else {
-                let replica = lane.nodes.replica;
-                self.plan.stuck = Some(format!("replica {replica} has no query node for segment {segment}"));
-                return;
+                return self.set_stuck(lane.nodes, without_worker(lane.nodes, layout, segment));
             };
             if unrouted.is_some() {
                 self.load(lane, segment, &layout.workers[worker], purpose);
             } else {
                 let stale = routes.iter().filter(|(to, _)| *to == layout.workers[worker].id);
-                stale.for_each(|(worker, delegator)| self.replace(delegator, segment, *worker));
+                stale.for_each(|(worker, delegator)| self.replace(lane.nodes, delegator, segment, *worker));
             }
             layout.assign(at, worker, reason);
         }
@@ -171,10 +170,10 @@ impl Planner<'_> {
 
     /// Stops a delegator whose only worker has lost a segment. Its successor loads the segment with all deletes. If
     /// only the route were removed, searches would silently miss the segment between its load and the next switch.
-    fn replace(&mut self, delegator: &Delegator, segment: i64, worker: i64) {
+    fn replace(&mut self, nodes: &ReplicaNodes, delegator: &Delegator, segment: i64, worker: i64) {
         if self.node(delegator.node).silent {
             let node = delegator.node;
-            self.plan.stuck = Some(format!("node {node} does not answer, and has an old route to segment {segment}"));
+            self.set_stuck(nodes, format!("node {node} does not answer, and has an old route to segment {segment}"));
         }
         let order = Order::Unwatch { channel: delegator.channel.to_string(), node: delegator.node };
         if !self.is_busy(segment, delegator.node) && !self.plan.orders.contains(&order) {
@@ -185,7 +184,10 @@ impl Planner<'_> {
 
     /// Orders a load, unless too many wait for the worker already. Returns whether it was ordered.
     fn load(&mut self, lane: ReplicaShard<'_>, segment: i64, worker: &Worker, purpose: Purpose) -> bool {
-        let has_room = worker.view.loading + worker.planned < purpose.backlog_max();
+        // The backlog of other collections must not keep this one out of the node's queue.
+        let is_only = || worker.planned == 0 && !self.scene.busy.values().any(|to| *to == Some(worker.id));
+        let has_room =
+            worker.view.loading + worker.planned < purpose.backlog_max() || (purpose != Purpose::Balance && is_only());
         self.plan.deferred |= !has_room;
         let Some(loader) = lane.loader.filter(|_| has_room) else { return false };
         let (channel, replica) = (lane.name.into(), lane.nodes.replica);

@@ -248,7 +248,7 @@ impl Bench {
     pub fn is_loaded(&self) -> bool {
         let view = self.replica.view().unwrap();
         let progress = crate::Progress::read(&view, self.collection.id).unwrap();
-        progress.is_some_and(|progress| progress.collection() == 100)
+        progress.is_some_and(|progress| progress.collection() == 100 && !progress.lacks_replicas())
     }
 
     pub fn asked(&self) -> Vec<String> {

@@ -7,7 +7,8 @@ use roost_core::pb::store::WorkerRole;
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::TcpListener;
 
-use super::super::switch::SWITCH_DEADLINE;
+use super::super::order::Order;
+use super::super::switch::{LateSwitches, SLOW_SWITCH_DEADLINE, SWITCH_DEADLINE};
 use super::bench::{Bench, until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,4 +80,12 @@ async fn a_delegator_is_restarted_only_if_its_worker_confirms_the_loss() {
 
     bench.nodes.lose_segments(2);
     until("all rows after a restart", || restarts() > 0 && bench.search() == Some(15)).await;
+}
+
+#[test]
+fn a_new_leader_waits_for_the_long_deadline_only_where_switches_are_slow() {
+    let elected = Instant::now() - SWITCH_DEADLINE;
+    let switch = Order::Sync { channel: "v".into(), node: 1, replica: 0 };
+    let held = [false, true].map(|are_slow| LateSwitches::since(elected).holds(7, &switch, are_slow));
+    assert_eq!(held, [None, Some(elected + SLOW_SWITCH_DEADLINE)]);
 }

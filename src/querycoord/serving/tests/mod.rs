@@ -14,6 +14,7 @@ mod policies;
 mod progress;
 mod settings;
 mod steady;
+mod troubles;
 mod upkeep;
 
 use litemap::LiteMap;
@@ -310,6 +311,7 @@ fn deeds() -> impl Strategy<Value = Vec<(Deed, u64)>> {
         4 => Just(Deed::Insert),
         4 => Just(Deed::Flush),
         2 => Just(Deed::Compact),
+        2 => Just(Deed::CreatePartition),
         1 => (0..4_usize).prop_map(Deed::Kill),
         1 => (0..4_usize).prop_map(Deed::Drain),
         1 => (0..6_usize).prop_map(Deed::Hang),

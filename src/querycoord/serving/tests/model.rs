@@ -24,6 +24,7 @@ pub enum Deed {
     Insert,
     Flush,
     Compact,
+    CreatePartition,
     Kill(usize),
     Drain(usize),
     /// The node stops answering, or answers again.
@@ -47,6 +48,7 @@ pub struct Node {
 #[derive(Clone, Default)]
 struct Reads {
     synced: bool,
+    partitions: Vec<i64>,
     sealed: BTreeMap<i64, i64>,
     /// The segments of `sealed` that had a worker when the target arrived.
     known: BTreeSet<i64>,
@@ -73,6 +75,7 @@ pub struct World {
     pub busy: BTreeMap<OrderKey, Option<i64>>,
     pub load: store::Load,
     recorded: store::Serving,
+    partitions: Vec<i64>,
     version: i64,
     next_node: i64,
     next_segment: i64,
@@ -96,6 +99,7 @@ impl World {
             busy: BTreeMap::new(),
             load: store::Load::default(),
             recorded: store::Serving::default(),
+            partitions: vec![1],
             version: 1,
             next_node: 1,
             next_segment: 100,
@@ -160,6 +164,10 @@ impl World {
                 log.sealed = BTreeMap::from([(new, rows)]);
                 self.version += 1;
             }
+            Deed::CreatePartition => {
+                self.version += 1;
+                self.partitions.push(self.version);
+            }
             Deed::Kill(at) => {
                 if let Some(id) = self.nodes.keys().nth(at).copied() {
                     self.nodes.remove(&id);
@@ -213,7 +221,7 @@ impl World {
         Target {
             version: self.version,
             channels,
-            partitions: vec![1],
+            partitions: self.partitions.clone(),
             indexes: Vec::new(),
             late_index: None,
             vector_fields: [101].as_slice().into(),
@@ -244,6 +252,9 @@ impl World {
             totals: &LiteMap::new(),
             counted: &[],
             busy: &self.busy,
+            failing: &BTreeSet::new(),
+            awaited_version: 0,
+            is_overdue: false,
             pins: &self.pins,
             policy: self.policy,
             settings: &self.settings,
@@ -262,7 +273,7 @@ impl World {
     /// Returns whether anything has changed.
     fn record(&mut self, target: &Target, replica_nodes: &[ReplicaNodes], made: &Plan) -> bool {
         let before = self.recorded.clone();
-        if made.ready {
+        if made.ready && self.recorded.partitions != target.partitions {
             self.recorded.target_version = target.version;
             self.recorded.partitions.clone_from(&target.partitions);
         }
@@ -338,6 +349,7 @@ impl World {
                 shard.target = target.version;
                 let reads = at.reads.get_mut(channel.as_str()).unwrap();
                 (reads.synced, reads.sealed, reads.over) = (true, wanted.rows(), wanted.over.clone());
+                reads.partitions.clone_from(&target.partitions);
                 reads.known = reads.sealed.keys().filter(|id| shard.routes.contains_key(id)).copied().collect();
                 format!("sync {channel} on {node}")
             }
@@ -390,6 +402,8 @@ impl World {
             if !shard.serviceable {
                 return None;
             }
+            let has_all = self.recorded.partitions.iter().all(|id| reads.partitions.contains(id));
+            assert!(has_all, "proxies are sent to a delegator that lacks a partition");
             for (id, rows) in reads.sealed.iter().filter(|(id, _)| reads.known.contains(id)) {
                 let at = shard.routes.get(id)?;
                 self.nodes.get(at)?.distribution.sealed.get(id)?;

@@ -32,6 +32,8 @@ pub struct Nodes {
     /// The same for the question that precedes a switch.
     pub states: tokio::sync::Mutex<()>,
     pub states_asked: Mutex<usize>,
+    /// The time that this question and the switch each take.
+    pub slowness: Mutex<std::time::Duration>,
     pub unwatches: tokio::sync::Mutex<()>,
     pub load_requests: Mutex<Vec<LoadSegmentsRequest>>,
     /// Nodes that answer neither requests for reports nor those about analyzers.
@@ -42,6 +44,10 @@ pub struct Nodes {
     pub slow: Mutex<BTreeSet<i64>>,
     /// Segments whose loads fail.
     pub broken: Mutex<BTreeSet<i64>>,
+    /// Segments that fit no node.
+    pub huge: Mutex<BTreeSet<i64>>,
+    /// Workers whose loads do not end while they are listed.
+    pub stalled: Mutex<BTreeSet<i64>>,
     /// For each switch, the timestamp before which the delegator may forget deletes.
     pub deletes_kept_from: Mutex<Vec<u64>>,
 }
@@ -174,6 +180,13 @@ impl Nodes {
 }
 
 impl Node {
+    async fn dawdle(&self) {
+        let slowness = *self.nodes.slowness.lock();
+        if !slowness.is_zero() {
+            tokio::time::sleep(slowness).await;
+        }
+    }
+
     async fn hang(&self) {
         while self.nodes.hung.lock().contains(&self.id) {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
@@ -219,6 +232,7 @@ impl QueryNode for Node {
     ) -> Answer<milvus::ComponentStates> {
         *self.nodes.states_asked.lock() += 1;
         drop(self.nodes.states.lock().await);
+        self.dawdle().await;
         Ok(Response::new(milvus::ComponentStates::default()))
     }
 
@@ -305,11 +319,14 @@ impl QueryNode for Node {
         drop(self.nodes.loads.lock().await);
         let info = &request.infos[0];
         self.nodes.load_requests.lock().push(request.clone());
-        while self.nodes.slow.lock().contains(&info.segment_id) {
+        while self.nodes.slow.lock().contains(&info.segment_id) || self.nodes.stalled.lock().contains(&target) {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
         if self.nodes.broken.lock().contains(&info.segment_id) {
             return Ok(Response::new(refused(2000, "the file is damaged")));
+        }
+        if self.nodes.huge.lock().contains(&info.segment_id) {
+            return Ok(Response::new(refused(3, "memory limit exceeded")));
         }
         // These nodes have turned statistics off.
         if request.load_scope() != query::LoadScope::Full {
@@ -363,6 +380,7 @@ impl QueryNode for Node {
         }
         let request = request.into_inner();
         drop(self.nodes.syncs.lock().await);
+        self.dawdle().await;
         let answer = self.nodes.change(self.id, |distribution| {
             let Some(shard) = distribution.get_mut(&self.id).unwrap().shards.get_mut(&request.channel) else {
                 return refused(500, "channel not found");

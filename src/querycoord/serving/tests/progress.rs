@@ -16,12 +16,26 @@ fn a_missing_segment_overtakes_the_loads_that_wait() {
     let mut runs = Runs::default();
     (0..40).for_each(|segment| assert!(!runs.add(7, &load(segment, Purpose::First))));
     assert_eq!(std::iter::from_fn(|| runs.take()).count(), 32);
-    runs.add(8, &load(99, Purpose::Missing));
+    runs.add(7, &load(99, Purpose::Missing));
     assert_eq!(runs.take(), None);
     runs.ended(7, &load(0, Purpose::First), Ok(()));
-    assert_eq!(runs.take(), Some((8, load(99, Purpose::Missing))));
+    assert_eq!(runs.take(), Some((7, load(99, Purpose::Missing))));
     runs.remove_node(1);
     assert_eq!((runs.loading(2), runs.all().len()), (0, 0));
+}
+
+#[test]
+fn a_collection_loads_while_another_has_all_places() {
+    let mut runs = Runs::default();
+    (0..2000).for_each(|segment| _ = runs.add(7, &load(segment, Purpose::Missing)));
+    assert_eq!(std::iter::from_fn(|| runs.take()).count(), 32);
+    (5000..5002).for_each(|segment| _ = runs.add(8, &load(segment, Purpose::First)));
+    runs.add(9, &load(6000, Purpose::Balance));
+    for segment in 5000..5002 {
+        assert_eq!((runs.take(), runs.take()), (Some((8, load(segment, Purpose::First))), None));
+        runs.ended(8, &load(segment, Purpose::First), Ok(()));
+    }
+    assert_eq!((runs.take(), runs.loading(2)), (None, 2001));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use roost_core::pb::common::SegmentLevel;
-use roost_core::pb::milvus::{LoadCollectionRequest, LoadPartitionsRequest};
+use roost_core::pb::common::{LoadState, SegmentLevel};
+use roost_core::pb::milvus::{GetLoadStateRequest, LoadCollectionRequest, LoadPartitionsRequest};
 use roost_core::pb::query::{GetQueryNodeDistributionRequest, ReleaseCollectionRequest, ReleasePartitionsRequest};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::testing::{TS, create_partition, load_of};
@@ -142,7 +142,9 @@ async fn a_load_that_adds_a_replica_is_complete_when_that_answers() {
     let load = LoadCollection { replicas: vec![DEFAULT_GROUP.into(); 2], ts: TS + 1, ..load_of(bench.collection.id) };
     bench.run(Command::Load(LoadCommand::Collection(load))).await;
     bench.checked().await;
-    assert!(!bench.is_loaded());
+    assert_eq!(bench.progress(&[]).await, Ok((99, 100)));
+    let request = GetLoadStateRequest { collection_name: NAME.into(), ..Default::default() };
+    assert_eq!(bench.querycoord.load_state(&ask(request)).await.unwrap().state(), LoadState::Loaded);
     drop(held);
     until("loaded", || bench.is_loaded()).await;
     assert_eq!(bench.nodes.search(4, &bench.vchannel()).map(|(rows, _)| rows), Some(10));
@@ -189,6 +191,9 @@ async fn a_load_of_the_whole_collection_does_not_succeed_with_a_part_of_it() {
     let is_waiting = || bench.view(|view| view.serving(bench.collection.id).unwrap().waiting > 0);
     until("it is given up", || !is_waiting()).await;
     assert!(bench.progress(&[]).await.unwrap_err().contains("the file is damaged"));
+    bench.flush(1002, 20);
+    until("what was searched before goes on", || bench.search() == Some(20)).await;
+    assert!(!bench.is_loaded());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,76 @@
+//! Keeps a replica that cannot follow the target from holding up the others. No load waits for it. Its delegators serve
+//! their old target while that is harmless, and are stopped when a caller waits for a newer one.
+
+use super::super::layout::Layout;
+use super::super::node_data::Delegator;
+use super::super::order::Order;
+use super::super::replica_nodes::ReplicaNodes;
+use super::{Planner, ReplicaShard};
+
+impl Planner<'_> {
+    /// Notes what a replica cannot do for lack of nodes.
+    pub(super) fn set_stuck(&mut self, nodes: &ReplicaNodes, why: String) {
+        self.stuck.insert(nodes.replica);
+        self.plan.stuck = Some(why);
+    }
+
+    pub(super) fn is_troubled(&self, nodes: &ReplicaNodes) -> bool {
+        self.scene.is_overdue
+            || self.stuck.contains(&nodes.replica)
+            || nodes.streamers.iter().any(|node| self.scene.failing.contains(node))
+    }
+
+    /// Whether another replica searches the target for this vchannel, and proxies are sent to it.
+    pub(super) fn is_served_without(&self, replica: i64, name: &str) -> bool {
+        let (recorded, at) = (self.scene.recorded, self.scene.target.channels.keys().position(|one| one == name));
+        let is_published = |node: i64| {
+            let mut published = recorded.replicas.iter().flat_map(|one| &one.delegators);
+            recorded.target_version == 0 || published.any(|one| one.node == node && one.channel == name)
+        };
+        self.scene.replica_nodes.iter().map(|nodes| nodes.replica).filter(|other| *other != replica).any(|other| {
+            at.is_some_and(|at| self.answering.contains(&(at, other)))
+                && self.readers.get(&(other, name)).is_some_and(|reader| is_published(reader.leader.node))
+        })
+    }
+
+    /// A delegator with an old target silently misses the rows of a new partition, and finds those of a released one.
+    /// Only its end keeps it from a proxy with old shard leaders. Its successor answers once it has the target.
+    pub(super) fn stop_lagging(&mut self) {
+        let scene = self.scene;
+        for (ReplicaShard { nodes, name, .. }, delegator, has_routes) in std::mem::take(&mut self.lagging) {
+            let is_awaited = self.plan.is_loading || delegator.shard.target < scene.awaited_version;
+            let is_unable = scene.failing.contains(&delegator.node) || (!has_routes && self.is_troubled(nodes));
+            if is_awaited && is_unable && self.is_served_without(nodes.replica, name) {
+                let stop = Order::Unwatch { channel: name.to_owned(), node: delegator.node };
+                self.plan.orders.retain(|order| order.key() != stop.key());
+                self.order(stop);
+            }
+        }
+    }
+
+    /// Keeps proxies from the delegators whose target is older than this version, which has added partitions. Those
+    /// that are silent or do not answer searches cannot be stopped in time, and may return with the old ones.
+    pub(super) fn withhold_outdated(&mut self, version: i64) {
+        let distribution = self.scene.distribution;
+        let is_outdated = |name: &str, node: i64| {
+            distribution.delegators_of(name).any(|one: &Delegator| one.node == node && one.shard.target < version)
+        };
+        for published in &mut self.plan.delegators {
+            published.retain(|(name, node, _)| !is_outdated(name, *node));
+        }
+    }
+}
+
+/// Explains why no worker of a replica takes a segment.
+pub(super) fn without_worker(nodes: &ReplicaNodes, layout: &Layout, segment: i64) -> String {
+    let (replica, views) = (nodes.replica, || layout.workers.iter().map(|worker| (worker.id, worker.view)));
+    if let Some((node, _)) = views().find(|(_, view)| view.exhausted) {
+        format!("query node {node} of replica {replica} lacks the memory or the disk space for segment {segment}")
+    } else if let Some((node, _)) = views().find(|(_, view)| view.silent || view.unknown) {
+        format!("replica {replica} has no query node for segment {segment}: node {node} does not answer")
+    } else if let Some((node, _)) = views().find(|(_, view)| !view.is_open()) {
+        format!("replica {replica} has no query node for segment {segment}: node {node} is frozen or draining")
+    } else {
+        format!("replica {replica} has no query node for segment {segment}")
+    }
+}
