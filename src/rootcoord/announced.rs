@@ -1,7 +1,7 @@
 //! Keeps a change of a collection from its readers until Milvus' logs have it. Roost commits a change before it
 //! announces it, and a proxy writes rows according to what it has read. A streaming node rejects rows of a partition
 //! that it does not know, and its engine ends the process at a field that it does not know. Rows that precede a
-//! truncation in the log are deleted.
+//! truncation in the log are deleted. Any other alteration is safe to see early, so readers wait for it only briefly.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,8 +20,9 @@ use roost_core::state::{PARTITION_ANNOUNCED_SINCE, View, worker};
 use crate::Lookup;
 use crate::catalog::Catalog;
 
-/// How long a client's description waits.
-const CLIENT_WAIT: Duration = Duration::from_secs(1);
+/// How long a description waits for any alteration, which changes the collection's timestamp once more when the logs
+/// have it. SDKs send that timestamp with their rows, and read it again only once.
+const ALTERATION_WAIT: Duration = Duration::from_secs(1);
 
 /// How long after a change the descriptions of a proxy of 3.0 may wait. A change waits longer for its invalidation.
 const PROXY_3_WAIT: Duration = Duration::from_secs(8);
@@ -29,10 +30,9 @@ const PROXY_3_WAIT: Duration = Duration::from_secs(8);
 /// Who reads a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reader {
-    /// It sees nothing early, except new collections and partitions while no streaming node exists.
+    /// It sees no schema and no truncation early, and new collections and partitions only without streaming nodes.
     Proxy,
-    /// It waits briefly for an alteration, which changes the collection's timestamp once more when the logs have it.
-    /// SDKs send that timestamp with their rows, and read it again only once.
+    /// It writes no rows itself.
     Client,
 }
 
@@ -47,17 +47,20 @@ impl Catalog {
     where
         F: Future<Output = Result<(i64, T), CallError>>,
     {
-        let until = match reader {
-            Reader::Proxy => call.answer_by(),
-            Reader::Client => call.answer_by().min(Instant::now() + CLIENT_WAIT),
+        let briefly = call.answer_by().min(Instant::now() + ALTERATION_WAIT);
+        let wait = |collection_id: i64| async move {
+            let select = |view: &View<'_>| alterations(view, collection_id);
+            let altered = delivery::wait_for_logs(self.metastore.replica().as_ref(), briefly, select).await?;
+            let has_waited = reader == Reader::Proxy && self.hold_proxy(collection_id, call.answer_by()).await?;
+            Ok::<_, CallError>(has_waited || altered != Delivery::NothingPending)
         };
         let (collection_id, found) = read().await?;
-        if !self.wait_for_logs(collection_id, reader, until).await? {
+        if !wait(collection_id).await? {
             return Ok(found);
         }
         // The acknowledgements have changed the collection. A third read could be followed by further changes for ever.
         let (collection_id, found) = read().await?;
-        if self.wait_for_logs(collection_id, reader, until).await? {
+        if wait(collection_id).await? {
             // Fails if it was dropped meanwhile. A proxy would cache that reply in spite of the drop's notice.
             let (current_id, _) = read().await?;
             if current_id != collection_id {
@@ -82,21 +85,21 @@ impl Catalog {
         Ok(read().await?.1)
     }
 
-    /// Waits for the collection's broadcasts that are pending now. Returns whether there were any.
-    async fn wait_for_logs(&self, collection_id: i64, reader: Reader, until: Instant) -> Result<bool, CallError> {
-        let select = |view: &View<'_>| awaited(view, collection_id, reader);
-        let cut_off = if reader == Reader::Proxy { hold_ends(&self.metastore.local_view()?, select)? } else { None };
+    /// Waits for the pending broadcasts that a proxy must not see early. Returns whether there were any.
+    async fn hold_proxy(&self, collection_id: i64, until: Instant) -> Result<bool, CallError> {
+        let select = |view: &View<'_>| awaited(view, collection_id);
+        let cut_off = hold_ends(&self.metastore.local_view()?, select)?;
         let cut_off = cut_off.filter(|end| *end < until);
         let until = cut_off.unwrap_or(until);
         match delivery::wait_for_logs(self.metastore.replica().as_ref(), until, select).await? {
             Delivery::NothingPending => Ok(false),
             // The proxy's own call has changed nothing, and it asks again if the error allows that.
-            Delivery::HeldUp(task) if reader == Reader::Proxy => {
+            Delivery::HeldUp(task) => {
                 let detail = format!("collection {collection_id}: {}", task.delay());
                 Err(if cut_off.is_some() { Rejection::Internal { detail } } else { Rejection::Unavailable { detail } }
                     .into())
             }
-            Delivery::HeldUp(_) | Delivery::Complete => Ok(true),
+            Delivery::Complete => Ok(true),
         }
     }
 }
@@ -112,19 +115,27 @@ fn hold_ends(
     Ok(worker::knows_3(view.as_ref())?.then(|| Instant::now() + PROXY_3_WAIT.saturating_sub(age)))
 }
 
-fn awaited(view: &View<'_>, collection_id: i64, reader: Reader) -> io::Result<Vec<BroadcastTask>> {
+fn alterations(view: &View<'_>, collection_id: i64) -> io::Result<Vec<BroadcastTask>> {
     let mut tasks = view.broadcasts().undelivered(collection_id)?;
-    // A proxy describes a collection for most DDL, which must work without streaming nodes.
-    let awaits_creations = !tasks.is_empty() && reader == Reader::Proxy && has_streaming_node(view)?;
-    let awaits_partitions = awaits_creations && view.apply_version()? < PARTITION_ANNOUNCED_SINCE;
-    tasks.retain(|task| match task.kind() {
-        MessageType::AlterCollection => true,
-        MessageType::TruncateCollection => reader == Reader::Proxy,
-        MessageType::CreateCollection => awaits_creations,
-        MessageType::CreatePartition => awaits_partitions,
-        _ => false,
-    });
+    tasks.retain(|task| task.kind() == MessageType::AlterCollection);
     Ok(tasks)
+}
+
+fn awaited(view: &View<'_>, collection_id: i64) -> io::Result<Vec<BroadcastTask>> {
+    let (tasks, mut awaited) = (view.broadcasts().undelivered(collection_id)?, Vec::new());
+    // A proxy describes a collection for most DDL, which must work without streaming nodes.
+    let awaits_creations = !tasks.is_empty() && has_streaming_node(view)?;
+    let awaits_partitions = awaits_creations && view.apply_version()? < PARTITION_ANNOUNCED_SINCE;
+    for task in tasks {
+        let is_awaited = match task.kind() {
+            MessageType::TruncateCollection => true,
+            MessageType::CreateCollection => awaits_creations,
+            MessageType::CreatePartition => awaits_partitions,
+            _ => view.broadcasts().changes_schema(&task)?,
+        };
+        awaited.extend(is_awaited.then_some(task));
+    }
+    Ok(awaited)
 }
 
 /// Returns the partitions that proxies do not see yet. A wait for them would stop the rows of all other partitions.

@@ -15,7 +15,7 @@ use roost_core::pb::store;
 use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
-use roost_core::state::broadcast::{ResourceKey, Submit, message};
+use roost_core::state::broadcast::{Submit, message};
 use roost_streamingcoord::broadcast::time_tick::in_base_36;
 
 use crate::DataCoord;
@@ -51,7 +51,8 @@ impl DataCoord {
         })
     }
 
-    /// Broadcasts the flush. No other broadcast runs at the same time. Must run on the leader.
+    /// Broadcasts the flush. Must run on the leader. Unlike in Milvus it locks nothing: a node flushes what precedes it
+    /// in its own WAL, and one WAL that does not answer would hold up the changes of all collections.
     pub(super) async fn write_flush_all<T>(&self, asked: &CallContext<T>) -> Result<Written, CallError> {
         let (pchannels, control) = {
             let view = self.metastore.view(&asked.call).await?;
@@ -71,7 +72,7 @@ impl DataCoord {
             payload: Vec::new(),
             properties: properties.clone(),
             vchannels: pchannels.iter().map(vchannel).collect(),
-            keys: vec![ResourceKey::cluster(false)],
+            keys: Vec::new(),
             ack_sync_up: false,
         };
         let results = self.logs.broadcast(&asked.call, submit).await?;

@@ -31,6 +31,9 @@ const CHECKPOINTS_AT_ONCE: usize = 256;
 /// How often an unanswered append looks whether the node has acknowledged its message.
 const ACKNOWLEDGED_LOOK: Duration = Duration::from_secs(1);
 
+/// A round counts towards the limit only for this time. Those for a WAL that does not answer would stop all others.
+const ROUND_COUNTED: Duration = Duration::from_secs(1);
+
 /// Resources that all broadcasts of one leader term share.
 pub(super) struct Shared {
     pub(super) leader: Leader,
@@ -71,9 +74,7 @@ pub(super) async fn drive(shared: Arc<Shared>, id: i64, wake: Arc<Notify>) {
                 return;
             }
             Ok(Some((task, carried))) => {
-                // The semaphore is never closed.
-                let _permit = shared.rounds.acquire().await;
-                match shared.round(&task, &carried).await {
+                match shared.in_turn(shared.round(&task, &carried)).await {
                     Ok(()) => {
                         shared.metrics.finished(since.elapsed());
                         return;
@@ -122,6 +123,17 @@ impl Shared {
                 return;
             }
         }
+    }
+
+    async fn in_turn<T>(&self, round: impl Future<Output = T>) -> T {
+        // The semaphore is never closed.
+        let permit = self.rounds.acquire().await;
+        let mut round = std::pin::pin!(round);
+        if let Ok(outcome) = tokio::time::timeout(ROUND_COUNTED, &mut round).await {
+            return outcome;
+        }
+        drop(permit);
+        round.await
     }
 
     fn is_remembered(&self, id: i64) -> bool {
