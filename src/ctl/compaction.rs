@@ -89,6 +89,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
 impl Report for RunCompactionResponse {
     fn table(&self) -> String {
         match self.id {
+            Some(id) if self.parts == 0 => format!("compaction {id} has begun, and waits for other tasks"),
             Some(id) => format!("compaction {id} with {} parts has begun", self.parts),
             None => "there is nothing to compact".to_owned(),
         }

@@ -39,6 +39,14 @@ pub enum Finding {
         collection: String,
         failures: Vec<TaskFailure>,
     },
+    /// The oldest work of a collection that has waited or run for too long. `what` names it.
+    WorkLate {
+        collection_id: i64,
+        collection: String,
+        what: String,
+        age_ms: u64,
+        cause: String,
+    },
     /// A build that is not tried again.
     IndexFailed {
         collection_id: i64,
@@ -99,6 +107,9 @@ impl fmt::Display for Finding {
                 }
                 let Some(worst) = failures.iter().max_by_key(|failure| failure.count) else { return Ok(()) };
                 write!(f, "the {} of segment {} {worst}", task_name(worst), worst.segment_id)
+            }
+            Self::WorkLate { collection, what, age_ms, cause, .. } => {
+                write!(f, "collection {collection}: {what} is unfinished after {} s: {cause}", age_ms / 1000)
             }
             Self::IndexFailed { collection, index, reason, .. } => {
                 write!(f, "collection {collection}: index {index} has failed for segment {reason}")

@@ -17,6 +17,7 @@ pub(crate) struct Loops {
     cluster: MilvusCluster,
     config: LiveConfig,
     pub(crate) rounds: compaction::RoundMetrics,
+    pub(crate) waiting_deletes: Arc<compaction::WaitingDeletes>,
     /// Weak, so that the connections to data nodes end with the term's last loop.
     shared: Mutex<Weak<Shared>>,
 }
@@ -24,7 +25,7 @@ pub(crate) struct Loops {
 impl Loops {
     pub(crate) fn new(cluster: MilvusCluster, config: LiveConfig) -> Arc<Self> {
         let rounds = compaction::RoundMetrics::default();
-        Arc::new(Loops { cluster, config, rounds, shared: Mutex::default() })
+        Arc::new(Loops { cluster, config, rounds, waiting_deletes: Arc::default(), shared: Mutex::default() })
     }
 
     pub(crate) fn leader_tasks(self: &Arc<Self>) -> Vec<Arc<dyn LeaderTask>> {
@@ -83,7 +84,9 @@ impl LeaderTask for Loop {
         match self.kind {
             Kind::DataNodes => shared.nodes.run().await,
             Kind::Tasks => task::run(&shared).await,
-            Kind::Compaction => compaction::run(&shared, self.all.rounds.clone()).await,
+            Kind::Compaction => {
+                compaction::run(&shared, self.all.rounds.clone(), self.all.waiting_deletes.clone()).await
+            }
             Kind::Import => import::run(&shared).await,
             Kind::GarbageCollection => gc::run(&shared).await,
             Kind::Snapshots => collection_snapshot::run(&shared).await,

@@ -140,8 +140,9 @@ impl Task<'_> {
     }
 
     async fn attempt(&self) -> Result<(), Stopped> {
-        let Some(id) = self.read()?.map(|subject| subject.task.id) else { return Ok(()) };
-        let turn = Turn { place: place_of(TaskKind::Index), collection_id: self.job, id };
+        let Some(Subject { task, .. }) = self.read()? else { return Ok(()) };
+        let turn =
+            Turn { place: place_of(TaskKind::Index), collection_id: self.job, id: task.id, failed_on: task.node };
         let node = self.shared.nodes.take(turn, SLOTS).await;
         let assign = AssignCopy { job: self.job, task: self.number, node: node.id, node_revision: node.revision };
         propose(self.shared, SnapshotCommand::Assign(assign)).await?;

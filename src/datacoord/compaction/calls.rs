@@ -8,6 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::metastore::reply;
 use roost_core::cluster::proposer::read_reply;
+use roost_core::config::Compaction;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{self, CompactionState};
 use roost_core::pb::milvus::{
@@ -15,11 +16,11 @@ use roost_core::pb::milvus::{
 };
 use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::task::{OrderCompaction, QUEUED_DELETES_SINCE, QUEUED_MERGES_SINCE};
+use roost_core::state::task::{DeferCompaction, OrderCompaction, QUEUED_DELETES_SINCE, QUEUED_MERGES_SINCE};
 use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
 
 use super::policy::manual::{Chosen, Effect, ManualRequest, chosen};
-use super::{clustering, portions, read};
+use super::{clustering, deferred, portions, read};
 use crate::DataCoord;
 use crate::task::versions::Rebuild;
 
@@ -33,8 +34,10 @@ const HELD_INTERVAL: Duration = Duration::from_millis(100);
 enum Next {
     /// An earlier copy of the call has this reply in the log.
     Answered(Vec<u8>),
-    /// The collection is being clustered for this earlier request.
+    /// This earlier request does the same.
     Running(i64),
+    /// Its segments are not ready.
+    Deferred(DeferCompaction),
     Chosen(Chosen),
 }
 
@@ -71,9 +74,13 @@ impl DataCoord {
         if compaction_id == NOTHING {
             return Ok(ManualCompactionResponse { status, compaction_id, compaction_plan_count: 0 });
         }
-        self.go_on(call, collection_id, ManualRequest { below: compaction_id, ..wanted }).await?;
-        let plans =
-            self.metastore.view(call).await?.tasks().compaction(compaction_id)?.map_or(0, |row| row.plans.len());
+        let row = self.metastore.view(call).await?.tasks().compaction(compaction_id)?;
+        if row.is_some_and(|row| row.deferred.is_none()) {
+            let (leader, settings) = (Leader::current(self.metastore.proposer())?, self.config.get().compaction);
+            let wanted = ManualRequest { below: compaction_id, ..wanted };
+            order_rest(&leader, settings, collection_id, compaction_id, wanted).await?;
+        }
+        let plans = self.metastore.local_view()?.tasks().compaction(compaction_id)?.map_or(0, |row| row.plans.len());
         let compaction_plan_count = i32::try_from(plans).unwrap_or(i32::MAX);
         Ok(ManualCompactionResponse { status, compaction_id, compaction_plan_count })
     }
@@ -81,8 +88,9 @@ impl DataCoord {
     /// Orders the first compactions of a request with its record, and returns the id.
     async fn begin(&self, call: &Call, collection_id: i64, wanted: &ManualRequest) -> Result<i64, CallError> {
         let until = call.deadline.min(Instant::now() + HELD_MAX);
+        let begun = reply!(Reply::Task(TaskReply::Begun { id, .. }) => id);
         let orders = loop {
-            match self.next(call, collection_id, wanted, true).await? {
+            match self.next(call, collection_id, wanted).await? {
                 Next::Answered(reply) => match read_reply(&reply)? {
                     Reply::Task(TaskReply::Begun { id, .. }) => return Ok(id),
                     other => {
@@ -91,6 +99,10 @@ impl DataCoord {
                     }
                 },
                 Next::Running(id) => return Ok(id),
+                Next::Deferred(command) => {
+                    let command = Command::Task(TaskCommand::DeferCompaction(command));
+                    return self.metastore.propose(call, command, begun).await;
+                }
                 Next::Chosen(Chosen { waits: true, .. }) if Instant::now() + HELD_INTERVAL < until => {}
                 Next::Chosen(Chosen { orders, .. }) => break orders,
             }
@@ -101,57 +113,28 @@ impl DataCoord {
             return Ok(NOTHING);
         }
         let command = Command::Task(TaskCommand::BeginCompaction { collection_id, orders });
-        self.metastore.propose(call, command, reply!(Reply::Task(TaskReply::Begun { id, .. }) => id)).await
+        self.metastore.propose(call, command, begun).await
     }
 
-    /// Orders the other compactions of a large request. The call may be a copy, so the state decides what is left.
-    async fn go_on(&self, call: &Call, collection_id: i64, wanted: ManualRequest) -> Result<(), CallError> {
-        loop {
-            let Next::Chosen(Chosen { orders, .. }) = self.next(call, collection_id, &wanted, false).await? else {
-                return Ok(());
-            };
-            let mine = |order: OrderCompaction| OrderCompaction { request: wanted.below, ..order };
-            let mut fits = false;
-            for portion in portions(orders.into_iter().map(mine).collect()) {
-                let leader = Leader::current(self.metastore.proposer())?;
-                let command = Command::Task(TaskCommand::Compact(portion));
-                let reply = leader.propose(command).await?;
-                fits |= matches!(reply, Reply::Task(TaskReply::Ordered { tasks }) if tasks.iter().any(|id| *id != 0));
-            }
-            if !fits {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Reads the collection and chooses compactions for a request.
-    async fn next(
-        &self,
-        call: &Call,
-        collection_id: i64,
-        wanted: &ManualRequest,
-        may_be_answered: bool,
-    ) -> Result<Next, CallError> {
+    /// Reads the collection and chooses compactions for a new request.
+    async fn next(&self, call: &Call, collection_id: i64, wanted: &ManualRequest) -> Result<Next, CallError> {
         let (request, wanted) = (call.request, wanted.clone());
         let settings = self.config.get().compaction;
         let read = move |view: &View<'_>| {
-            if may_be_answered && let Some(reply) = view.answered(request)? {
+            if let Some(reply) = view.answered(request)? {
                 return Ok(Next::Answered(reply));
             }
-            if may_be_answered
-                && wanted.effect == Effect::Cluster
+            if wanted.effect == Effect::Cluster
                 && let Some(id) = running_clustering(view, collection_id)?
             {
                 return Ok(Next::Running(id));
             }
-            let version = view.apply_version()?;
-            let wanted = ManualRequest {
-                queues_merges: version >= QUEUED_MERGES_SINCE,
-                queues_deletes: version >= QUEUED_DELETES_SINCE,
-                ..wanted.clone()
-            };
-            let known = read::collection(view, collection_id, &settings, Rebuild::default())?;
-            Ok(Next::Chosen(known.map(|known| chosen(&known, &wanted, &settings)).transpose()?.unwrap_or_default()))
+            // This also checks the request.
+            let chosen = choose(view, collection_id, &wanted, &settings)?;
+            Ok(match deferred::deferral(view, collection_id, &wanted, &settings)? {
+                Some(command) => deferred::equal(view, &command)?.map_or(Next::Deferred(command), Next::Running),
+                None => Next::Chosen(chosen),
+            })
         };
         self.metastore.list(call, read).await
     }
@@ -176,6 +159,45 @@ impl DataCoord {
             completed_plan_no: count(CompactionPlanState::Completed),
             failed_plan_no: count(CompactionPlanState::Failed),
         })
+    }
+}
+
+fn choose(
+    view: &View<'_>,
+    collection_id: i64,
+    wanted: &ManualRequest,
+    settings: &Compaction,
+) -> Result<Chosen, CallError> {
+    let version = view.apply_version()?;
+    let wanted = ManualRequest {
+        queues_merges: version >= QUEUED_MERGES_SINCE,
+        queues_deletes: version >= QUEUED_DELETES_SINCE,
+        ..wanted.clone()
+    };
+    let known = read::collection(view, collection_id, settings, Rebuild::default())?;
+    Ok(known.map(|known| chosen(&known, &wanted, settings)).transpose()?.unwrap_or_default())
+}
+
+/// Orders the compactions that a recorded request still lacks. This may be a repetition, so the state decides.
+pub(super) async fn order_rest(
+    leader: &Leader,
+    settings: Compaction,
+    collection_id: i64,
+    request: i64,
+    wanted: ManualRequest,
+) -> Result<(), CallError> {
+    loop {
+        let wanted = wanted.clone();
+        let reading = move |view: &View<'_>| Ok(choose(view, collection_id, &wanted, &settings));
+        let Chosen { orders, .. } = leader.read(reading).await??;
+        let mut fits = false;
+        for portion in portions(orders.into_iter().map(|order| OrderCompaction { request, ..order }).collect()) {
+            let reply = leader.propose(Command::Task(TaskCommand::Compact(portion))).await?;
+            fits |= matches!(reply, Reply::Task(TaskReply::Ordered { tasks }) if tasks.iter().any(|id| *id != 0));
+        }
+        if !fits {
+            return Ok(());
+        }
     }
 }
 
@@ -220,7 +242,8 @@ pub(crate) struct FollowedRequest {
 /// Every answer about the end of a user's compaction comes from here.
 pub(crate) fn followed(view: &View<'_>, mut row: store::Compaction) -> io::Result<FollowedRequest> {
     row.plans.iter_mut().try_for_each(|plan| follow_sorts(view, plan))?;
-    let is_running = row.plans.iter().any(|plan| plan.state() == CompactionPlanState::Executing)
+    let is_running = row.deferred.is_some()
+        || row.plans.iter().any(|plan| plan.state() == CompactionPlanState::Executing)
         || view.tasks().has_earlier_compaction(row.collection_id, row.id)?;
     Ok(FollowedRequest { row, is_running })
 }

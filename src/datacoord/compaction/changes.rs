@@ -15,7 +15,7 @@ pub(crate) struct Changed {
     /// A snapshot has replaced the state, or events were missed.
     pub everything: bool,
     pub collections: BTreeSet<i64>,
-    /// Collections whose unsorted segments have changed. Only compactions of level 0 depend on those.
+    /// Collections whose unsorted segments or checkpoints have changed. Only compactions of level 0 depend on those.
     pub streamed: BTreeSet<i64>,
 }
 
@@ -30,7 +30,9 @@ impl Changed {
             | Event::CollectionDropped { collection_id, .. }
             | Event::IndexCreated { collection_id, .. }
             | Event::IndexDropped { collection_id, .. } => _ = self.collections.insert(*collection_id),
-            Event::UnsortedSegmentsChanged { collection_id } => _ = self.streamed.insert(*collection_id),
+            Event::UnsortedSegmentsChanged { collection_id } | Event::CheckpointsChanged { collection_id } => {
+                self.streamed.insert(*collection_id);
+            }
             _ => {}
         }
     }

@@ -5,11 +5,14 @@
 //! - `policy`: decides what is compacted; `planner`: orders it while this node leads;
 //! - `changes`: which collections have changed; `calls`: requests of users; `metrics`: the planner's rounds;
 //! - `room`: how large a segment the nodes can take; `clustering`: what follows the task of a clustering;
+//! - `deferred`: requests that wait for sorts and indexes; `late`: deletes that wait too long;
 //! - `listing`: compactions as clients see them.
 
 mod calls;
 pub(crate) mod changes;
 pub(crate) mod clustering;
+mod deferred;
+mod late;
 mod listing;
 mod metrics;
 mod picture;
@@ -28,6 +31,7 @@ use roost_core::state::task::OrderCompaction;
 use crate::shared::Shared;
 pub(crate) use calls::{FollowedRequest, followed};
 use changes::Changes;
+pub(crate) use late::WaitingDeletes;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;
 pub(crate) use read::{full_bytes, merges_automatically};
@@ -41,17 +45,18 @@ const INPUTS_AT_ONCE: usize = 512;
 const DELETES_COUNT_MIN: usize = 64;
 
 /// Plans compactions and ends clusterings while this node leads.
-pub(crate) async fn run(shared: &Arc<Shared>, metrics: RoundMetrics) {
+pub(crate) async fn run(shared: &Arc<Shared>, metrics: RoundMetrics, waiting: Arc<WaitingDeletes>) {
     let _leading = metrics::Leading(metrics.clone());
-    tokio::join!(plan(shared, metrics), clustering::run(shared));
+    tokio::join!(plan(shared, metrics, waiting), clustering::run(shared), deferred::run(shared));
 }
 
-async fn plan(shared: &Arc<Shared>, metrics: RoundMetrics) {
+async fn plan(shared: &Arc<Shared>, metrics: RoundMetrics, waiting: Arc<WaitingDeletes>) {
+    waiting.clear();
     let changes = Changes::default();
     let feed = shared.leader.changes();
     tokio::select! {
         () = changes.listen(feed) => {}
-        () = Planner::new(shared.clone(), metrics).run(&changes) => {}
+        () = Planner::new(shared.clone(), metrics, waiting).run(&changes) => {}
     }
 }
 

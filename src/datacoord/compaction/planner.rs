@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::changes::{Changed, Changes};
 use super::picture::Collection;
-use super::{RoundMetrics, policy, portions, read};
+use super::{RoundMetrics, WaitingDeletes, policy, portions, read};
 use crate::shared::Shared;
 use crate::task::versions::Rebuild;
 
@@ -39,6 +39,7 @@ pub(super) struct Planner {
     settings: Compaction,
     rebuild: Rebuild,
     metrics: RoundMetrics,
+    waiting: Arc<WaitingDeletes>,
     known: BTreeMap<i64, Known>,
     /// All collections must be read.
     knows_nothing: bool,
@@ -67,7 +68,7 @@ struct Known {
 type Found = (i64, Option<Collection>, Duration);
 
 impl Planner {
-    pub(super) fn new(shared: Arc<Shared>, metrics: RoundMetrics) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, metrics: RoundMetrics, waiting: Arc<WaitingDeletes>) -> Self {
         let settings = shared.config.get().compaction;
         let now = Instant::now();
         Planner {
@@ -75,6 +76,7 @@ impl Planner {
             settings,
             rebuild: Rebuild::default(),
             metrics,
+            waiting,
             known: BTreeMap::new(),
             knows_nothing: true,
             unread: BTreeSet::new(),
@@ -186,6 +188,7 @@ impl Planner {
 
     /// Remembers a collection.
     fn learn(&mut self, id: i64, found: Option<Collection>, took: Duration) {
+        self.waiting.note(id, found.as_ref(), &self.settings);
         let Some(mut collection) = found else {
             self.known.remove(&id);
             return;

@@ -41,6 +41,7 @@ pub(super) fn collection(
     let of_vectors = |index: &store::Index| vector_fields(&schema).any(|field| field.field_id == index.field_id);
     let reader = Reader {
         view,
+        apply_version: view.apply_version()?,
         settings,
         covered: view.tasks().covered(id)?,
         protection: SnapshotView::new(view.as_ref()).protection(id)?,
@@ -86,6 +87,7 @@ pub(crate) fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index], se
 
 struct Reader<'v> {
     view: &'v View<'v>,
+    apply_version: u32,
     settings: &'v Compaction,
     covered: Covered<'v>,
     protection: Protection<'v>,
@@ -111,7 +113,7 @@ impl Reader<'_> {
         }
         for state in UNSAVED {
             for row in segments.of_channel_in(vchannel, state)? {
-                add_unsaved(group_of(&mut groups, row.partition_id), &row);
+                self.add_unsaved(group_of(&mut groups, row.partition_id), &row)?;
             }
         }
         let busy: BTreeSet<i64> = tasks.iter().flat_map(|task| &task.inputs).copied().collect();
@@ -123,7 +125,7 @@ impl Reader<'_> {
             }
             // A segment of storage V3 takes part in no compaction, so its deletes wait as for unsaved rows.
             if row.importing || row.is_v3() {
-                add_unsaved(group, &row);
+                self.add_unsaved(group, &row)?;
             } else if row.level() == SegmentLevel::L0 {
                 group.deletes.push(self.deletes(&row)?);
             } else if row.sorted && !row.invisible && row.rows > 0 && !self.protection.covers(row.id)? {
@@ -133,6 +135,14 @@ impl Reader<'_> {
         let mut groups: Vec<Group> = groups.into_values().collect();
         groups.iter_mut().for_each(|group| group.segments.shrink_to_fit());
         Ok(Channel { name: vchannel.to_owned(), truncating: segments.is_truncating(vchannel)?, groups })
+    }
+
+    /// Records that rows from the segment's beginning on may be outside of final files.
+    fn add_unsaved(&self, group: &mut Group, row: &store::Segment) -> io::Result<()> {
+        if row.level() != SegmentLevel::L0 {
+            group.unsaved_from = group.unsaved_from.min(self.view.segments().rows_from_ts(row, self.apply_version)?);
+        }
+        Ok(())
     }
 
     fn deletes(&self, row: &store::Segment) -> io::Result<Deletes> {
@@ -187,13 +197,6 @@ impl Reader<'_> {
 
 fn group_of(groups: &mut BTreeMap<i64, Group>, partition_id: i64) -> &mut Group {
     groups.entry(partition_id).or_insert_with(|| Group::new(partition_id))
-}
-
-/// Records that rows from the segment's beginning on may be outside of final files. Without a position, all may be.
-fn add_unsaved(group: &mut Group, row: &store::Segment) {
-    if row.level() != SegmentLevel::L0 {
-        group.unsaved_from = group.unsaved_from.min(row.begin_ts());
-    }
 }
 
 /// Returns when enough rows have expired for a rewrite: a large part of them, many bytes, or one for long.

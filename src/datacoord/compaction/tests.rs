@@ -105,7 +105,7 @@ impl Solo {
             cluster: "by-dev".into(),
             config,
         });
-        tokio::spawn(async move { plan(&shared, RoundMetrics::default()).await })
+        tokio::spawn(async move { plan(&shared, RoundMetrics::default(), Arc::default()).await })
     }
 }
 

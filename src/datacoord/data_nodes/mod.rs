@@ -1,6 +1,6 @@
 //! The registered data nodes, and the queue of tasks that wait for one. The node with the most free slots gets the
 //! first task in the queue, in which collections take turns. Nodes are asked for their free slots only while a task
-//! waits.
+//! waits. A node on which all tasks fail has the most free slots, so a failed task prefers the others.
 //!
 //! - `node`: calls to a data node; `poll`: waits for the end of a task;
 //! - `abandoned`: attempts that a node must be told to drop.
@@ -11,6 +11,7 @@ pub(crate) mod poll;
 #[cfg(test)]
 pub(crate) mod testing;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use tokio::sync::{Notify, oneshot};
 
 use abandoned::Abandoned;
 use node::{DataNode, Error};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::limits;
 
@@ -39,6 +40,8 @@ pub(crate) struct DataNodes {
     cluster: MilvusCluster,
     known: Mutex<BTreeMap<i64, DataNode>>,
     waiting: Mutex<BTreeMap<Position, Waiting>>,
+    /// When an attempt has last failed on each node.
+    failed_at: Mutex<BTreeMap<i64, Instant>>,
     /// Notified when a task starts to wait.
     asked: Notify,
     pub(crate) abandoned: Abandoned,
@@ -51,6 +54,8 @@ pub(crate) struct Turn {
     pub(crate) place: u8,
     pub(crate) collection_id: i64,
     pub(crate) id: i64,
+    /// The node on which its last attempt has failed; 0: none.
+    pub(crate) failed_on: i64,
 }
 
 /// The place of a task, its round, and its id. In each round of a place, a collection has one task.
@@ -58,6 +63,7 @@ type Position = (u8, u64, i64);
 
 struct Waiting {
     collection_id: i64,
+    is_retry: bool,
     /// The slots that the task needs.
     slots: i64,
     given: oneshot::Sender<DataNode>,
@@ -74,15 +80,17 @@ impl Drop for QueueGuard<'_> {
 
 impl DataNodes {
     pub(crate) fn new(replica: Arc<dyn Replica>, cluster: MilvusCluster) -> Arc<Self> {
-        let (known, waiting) = (Mutex::default(), Mutex::default());
-        Arc::new(DataNodes { replica, cluster, known, waiting, asked: Notify::new(), abandoned: Abandoned::default() })
+        let (known, waiting, failed_at, abandoned) = Default::default();
+        Arc::new(DataNodes { replica, cluster, known, waiting, failed_at, asked: Notify::new(), abandoned })
     }
 
     /// Waits for a node with free slots.
     pub(crate) async fn take(&self, turn: Turn, slots: i64) -> DataNode {
+        let (collection_id, is_retry) = (turn.collection_id, turn.failed_on != 0);
+        self.failed_at.lock().extend(is_retry.then(|| (turn.failed_on, Instant::now())));
         loop {
             let (given, taken) = oneshot::channel();
-            let position = self.enter(turn, Waiting { collection_id: turn.collection_id, slots, given });
+            let position = self.enter(turn, Waiting { collection_id, is_retry, slots, given });
             let _leaving = QueueGuard(self, position);
             self.asked.notify_one();
             if let Ok(node) = taken.await {
@@ -151,11 +159,14 @@ impl DataNodes {
     /// Assigns waiting tasks. A task that needs more slots than any node has goes to the node with the most, as in
     /// Milvus.
     fn distribute(&self, mut free_slots: Vec<(i64, DataNode)>) {
-        let mut waiting = self.waiting.lock();
-        while let Some((slots, node)) =
-            free_slots.iter_mut().max_by_key(|(slots, _)| *slots).filter(|(slots, _)| *slots > 0)
-        {
-            let Some((_, next)) = waiting.pop_first() else { return };
+        let (mut waiting, failed_at) = (self.waiting.lock(), self.failed_at.lock());
+        while let Some(first) = waiting.first_entry() {
+            let last_failure = |node: &DataNode| failed_at.get(&node.id).filter(|_| first.get().is_retry).copied();
+            let free = free_slots.iter_mut().filter(|(slots, _)| *slots > 0);
+            let Some((slots, node)) = free.max_by_key(|(slots, node)| (Reverse(last_failure(node)), *slots)) else {
+                return;
+            };
+            let next = first.remove();
             if next.given.send(node.clone()).is_ok() {
                 *slots = slots.saturating_sub(next.slots);
             }
@@ -167,6 +178,7 @@ impl DataNodes {
         let mut workers = self.replica.view()?.workers()?;
         workers.retain(|worker| worker.role() == WorkerRole::DataNode);
         self.known.lock().retain(|id, _| workers.iter().any(|worker| worker.id == *id));
+        self.failed_at.lock().retain(|id, _| workers.iter().any(|worker| worker.id == *id));
         let open = workers.iter().filter(|worker| !worker.draining && !worker.frozen && !worker.stopping);
         Ok(open.filter_map(|worker| self.connected(worker)).collect())
     }

@@ -89,7 +89,12 @@ impl Task<'_> {
             return self.follow(&subject, &node).await;
         }
         let slots = order::slots(&subject, &self.shared.config.get().tasks);
-        let turn = Turn { place: place_of(TaskKind::Index), collection_id: subject.job.collection_id, id: self.id };
+        let turn = Turn {
+            place: place_of(TaskKind::Index),
+            collection_id: subject.job.collection_id,
+            id: self.id,
+            failed_on: subject.task.node,
+        };
         let node = self.shared.nodes.take(turn, slots).await;
         let assign = AssignImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
         if !matches!(self.propose(ImportCommand::Assign(assign)).await?, ImportReply::Assigned { .. }) {

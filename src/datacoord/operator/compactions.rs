@@ -82,7 +82,12 @@ pub(super) fn describe(read: &dyn Read, id: i64) -> Result<DescribeCompactionRes
         };
         let parts = found.row.plans.iter().map(part).collect::<io::Result<_>>()?;
         let follows = view.tasks().has_earlier_compaction(found.row.collection_id, id)?;
-        let waits_for = if follows { "earlier compactions of the collection" } else { "" }.to_owned();
+        let waits_for = match follows {
+            _ if found.row.deferred.is_some() => "the sorts and indexes of its segments (see `roostctl task list`)",
+            true => "earlier compactions of the collection",
+            false => "",
+        };
+        let waits_for = waits_for.to_owned();
         return Ok(DescribeCompactionResponse { compaction: Some(request(&found)), parts, waits_for });
     }
     let missing = || Rejection::invalid(format!("there is no compaction {id}, or no more"));

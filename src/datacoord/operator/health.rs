@@ -1,6 +1,8 @@
-//! Finds the tasks of data nodes that keep failing, for `roostctl health`.
+//! Finds the tasks of data nodes that keep failing or take too long, for `roostctl health`.
 
+use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
@@ -9,6 +11,7 @@ use roost_core::state::View;
 use roost_core::state::import::ImportView;
 use roost_raft::kv::Read;
 
+use super::tasks::{self, DataNodes};
 use crate::{DataCoord, Finding};
 
 /// A task that is tried again counts from this many failures on. A node that leaves causes one.
@@ -19,20 +22,48 @@ const RECENT_MS: u64 = 10 * 60 * 1000;
 const PROBLEMS_MAX: usize = 8;
 /// Maximum number of failures that are read for one collection.
 const FAILURES_READ: usize = 256;
+/// The number of the oldest tasks whose ages are checked.
+const TASKS_READ: usize = 1024;
 
 impl DataCoord {
-    /// Returns a finding for each collection whose tasks fail, each failed index, and each import that is stuck
+    /// Returns a finding for each collection whose tasks fail or are late, each failed index, and each import that is stuck
     /// or was read from outside the allowed folders.
     pub async fn failing_tasks(&self, call: &Call) -> Result<Vec<Finding>, CallError> {
         self.metastore.barrier(call).await?;
-        let metastore = self.metastore.clone();
+        let this = self.clone();
         let reading = tokio::task::spawn_blocking(move || -> Result<Vec<Finding>, CallError> {
-            let view = metastore.local_view()?;
-            Ok([of_segments(&view)?, of_indexes(&view)?, of_imports(view.as_ref())?].concat())
+            let view = this.metastore.local_view()?;
+            Ok([of_segments(&view)?, this.late_work(&view)?, of_indexes(&view)?, of_imports(view.as_ref())?].concat())
         });
         let mut problems = reading.await.map_err(io::Error::other)??;
         problems.extend(self.tolerated_imports.problem().map(Finding::OpenImportFolders));
         problems.extend(self.resources.problem());
+        Ok(problems)
+    }
+
+    /// Returns the oldest late work of each collection. A task that keeps failing has a finding of its own.
+    fn late_work(&self, view: &View<'_>) -> io::Result<Vec<Finding>> {
+        let (limit_ms, now_ms) = (self.config.get().compaction.task_wait_max_ms, self.clock.now_ms());
+        let (nodes, mut late) = (DataNodes::read(view)?, BTreeMap::new());
+        for task in view.tasks().tasks(0, TASKS_READ)? {
+            let age_ms = now_ms.saturating_sub(self.ages.created_ms(&task, now_ms));
+            if age_ms <= limit_ms || late.contains_key(&task.collection_id) {
+                continue;
+            }
+            if view.tasks().failure_of_task(&task)?.is_none_or(|failure| failure.count < FAILURES_MIN) {
+                let what = format!("task {} ({})", task.id, tasks::kind(&task));
+                late.insert(task.collection_id, (what, age_ms, nodes.waits_for(view, &task)?));
+            }
+        }
+        for (id, segment, age, cause) in self.loops.waiting_deletes.late(Duration::from_millis(limit_ms)) {
+            let what = format!("the compaction of the deletes in segment {segment}");
+            late.entry(id).or_insert((what, u64::try_from(age.as_millis()).unwrap_or(u64::MAX), cause.to_owned()));
+        }
+        let mut problems = Vec::new();
+        for (collection_id, (what, age_ms, cause)) in late.into_iter().take(PROBLEMS_MAX) {
+            let Some(collection) = view.collection_by_id(collection_id)?.map(|row| row.name) else { continue };
+            problems.push(Finding::WorkLate { collection_id, collection, what, age_ms, cause });
+        }
         Ok(problems)
     }
 }

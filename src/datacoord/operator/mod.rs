@@ -1,7 +1,7 @@
 //! The operators' API for data (`proto/roost/data.proto`), for `roostctl`.
 //!
 //! - `segments`, `indexes`, `compactions`, `imports`, `garbage`: lists and descriptions; `page`: their pages;
-//! - `causes`: explains the state of segments; `tasks`: explains what data nodes do; `health`: tasks that fail;
+//! - `causes`: explains the state of segments; `tasks`: explains what data nodes do; `health`: troubled tasks;
 //! - `queue`: lists and cancels tasks; `collection_snapshots`: the service for snapshots of collections.
 
 mod causes;

@@ -57,7 +57,9 @@ impl Shared {
             return Ok(());
         };
         let slots = subject.slots(&task);
-        let node = self.nodes.take(Turn { place: ticket.place(), collection_id: task.collection_id, id }, slots).await;
+        let failed_on = self.leader.view()?.tasks().failure_of_task(&task)?.map_or(0, |failure| failure.node);
+        let turn = Turn { place: ticket.place(), collection_id: task.collection_id, id, failed_on };
+        let node = self.nodes.take(turn, slots).await;
         let assign = AssignTask { id, node: node.id, node_revision: node.revision, logs: subject.logs(&task) };
         let given = self.propose(TaskCommand::Assign(assign)).await?;
         self.abandon(&task);

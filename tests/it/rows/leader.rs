@@ -99,6 +99,7 @@ macro_rules! answers {
     };
 }
 answers!(data::GcConfirmResponse, data::GetRecoveryInfoResponseV2, data::GetSegmentInfoResponse);
+answers!(milvus::GetCompactionStateResponse, milvus::GetLoadStateResponse, milvus::ManualCompactionResponse);
 answers!(milvus::FlushAllResponse, milvus::GetFlushAllStateResponse, milvus::GetPersistentSegmentInfoResponse);
 answers!(index::GetIndexInfoResponse, milvus::DescribeCollectionResponse, milvus::ShowPartitionsResponse);
 answers!(milvus::AlterCollectionSchemaResponse, milvus::DescribeIndexResponse, milvus::TruncateCollectionResponse);

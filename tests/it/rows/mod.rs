@@ -7,6 +7,7 @@
 //! - `caches`: what proxies forget after changes;
 //! - `slow_logs`: changes on logs that are slow, lose answers or get a message twice;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
+//! - `isolation`: a trouble that must not spread, and work that must not wait without a word;
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
 //! - `root_path`: the names of files in a bucket; `backup`: the files that backups keep;
 //! - `undrop`: collections that return after a drop; `replay`: WALs that are newer than a restored backup;
@@ -20,6 +21,7 @@ mod caches;
 mod files;
 mod flush;
 mod garbage;
+mod isolation;
 mod leader;
 mod life;
 mod loaded;

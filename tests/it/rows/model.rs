@@ -233,7 +233,7 @@ impl Model {
 
     async fn compact(&mut self, step: Step, meanwhile: &[Step]) {
         if self.try_compact(step, meanwhile).await.is_none() {
-            // Roost gives up applying deletes when it meets an import, or a new segment without a start position.
+            // Roost gives up applying deletes when it meets an import, or rows that may be older.
             assert_eq!(step, Step::ApplyDeletes, "the compaction failed");
             eventually("the deletes are applied", RECOVERY, async || self.try_compact(step, &[]).await).await;
         }
@@ -247,8 +247,14 @@ impl Model {
             if step == Step::ApplyDeletes {
                 self.flush().await;
             }
-            let ordered = ask!(self.life, operator.run_compaction(request));
-            ordered.id.filter(|_| ordered.parts > 0)
+            let id = ask!(self.life, operator.run_compaction(request)).id?;
+            // A request has no parts while it waits for sorts and indexes.
+            let has_parts = eventually("the request is planned", RECOVERY, async || {
+                let described = ask!(self.life, operator.describe_compaction(DescribeCompactionRequest { id }));
+                (!described.parts.is_empty() || described.compaction?.state != "running")
+                    .then_some(!described.parts.is_empty())
+            });
+            has_parts.await.then_some(id)
         })
         .await;
         self.meanwhile(meanwhile).await;

@@ -19,7 +19,12 @@ pub(super) fn is_idle(collection: &Collection, now_ms: u64) -> bool {
 
 /// Returns the level 0 segments that are compacted, those of each compaction together, the oldest first. With `all`,
 /// they may be few. Deletes wait while rows that are older than them are not yet in flushed segments.
-pub(super) fn batches(channel: &Channel, group: &Group, all: bool, settings: &Compaction) -> Vec<Vec<i64>> {
+pub(in crate::compaction) fn batches(
+    channel: &Channel,
+    group: &Group,
+    all: bool,
+    settings: &Compaction,
+) -> Vec<Vec<i64>> {
     let overlapping = channel.groups.iter().filter(|other| other.overlaps(group.partition_id));
     let unsaved_from = overlapping.map(|other| other.unsaved_from).min().unwrap_or(0);
     let mut ready: Vec<&Deletes> = group.deletes.iter().filter(|deletes| deletes.until_ts <= unsaved_from).collect();

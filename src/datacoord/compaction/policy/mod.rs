@@ -8,7 +8,7 @@
 //! merge would lose deletes that arrive later.
 
 mod cluster;
-mod deletes;
+pub(super) mod deletes;
 pub(super) mod manual;
 mod merge;
 mod pack;

@@ -70,3 +70,16 @@ async fn the_reason_is_recorded_until_the_task_succeeds() {
     assert_eq!(failures(&solo), []);
     working.abort();
 }
+
+#[tokio::test]
+async fn a_failed_task_goes_to_another_node_although_that_has_fewer_slots() {
+    let solo = solo().await;
+    let (broken, _sound) = (solo.node().await, solo.node().await);
+    broken.slots.store(1000, Ordering::Relaxed);
+    broken.broken_collection.store(solo.collection.id, Ordering::Relaxed);
+    solo.add_sorted(&solo.collection, 5000..5001);
+    let working = solo.task();
+    solo.done(1).await;
+    assert_eq!(broken.count("Index"), 1);
+    working.abort();
+}

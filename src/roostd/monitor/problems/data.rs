@@ -13,7 +13,7 @@ use super::draft::{Draft, degraded, ended, full_name, sentence};
 use super::serving::has_lost_channels;
 use super::{
     CHECKPOINT_LAG, FILE_RESOURCES, FILES_MISSING, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING, OBJECT_STORE,
-    OPEN_ACCESS, SAVE_REJECTED, STORAGE_FORMAT, Scene, TASKS_FAILING,
+    OPEN_ACCESS, SAVE_REJECTED, STORAGE_FORMAT, Scene, TASKS_FAILING, TASKS_LATE,
 };
 use crate::monitor::finding::Finding;
 
@@ -40,6 +40,10 @@ impl Scene<'_> {
             Data::TasksFail { failures, .. } => return self.failing(failures),
             Data::IndexFailed { collection_id, index_id, reason, .. } => {
                 self.given_up(*collection_id, *index_id, reason)
+            }
+            Data::WorkLate { .. } if all.iter().any(|one| matches!(one, Finding::NoDataNode)) => None,
+            Data::WorkLate { collection_id, what, age_ms, cause, .. } => {
+                self.late(*collection_id, &format!("{what} is unfinished after {} s: {cause}", age_ms / 1000))
             }
             Data::Store(fault) => Some(self.of_store(fault)),
             Data::FilesMissing(which) => Some(self.missing_files(which)),
@@ -173,6 +177,19 @@ impl Scene<'_> {
             ))
         };
         Some(draft.cause(cause).since(since_ms).command_about("task list --collection", &[]))
+    }
+
+    fn late(&self, collection_id: i64, cause: &str) -> Option<Draft> {
+        let (database, collection) = self.place(collection_id)?;
+        let name = full_name(&database, &collection);
+        let draft = degraded(TASKS_LATE, &name)
+            .title(format!("Sorts, indexes or compactions of collection {name} are late, so searches get slower"))
+            .cause(sentence(cause))
+            .remedy(
+                "Remove that cause. If a data node hangs at a task, cancel the task. If such times are usual here, \
+                 raise compaction.task_wait_max_ms.",
+            );
+        Some(draft.about(&database, &collection).command_about("task list --collection", &[]))
     }
 
     fn given_up(&self, collection_id: i64, index_id: i64, reason: &str) -> Option<Draft> {

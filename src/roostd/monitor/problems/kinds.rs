@@ -112,7 +112,7 @@ kinds! {
     /// `roostctl quota describe` names the quota. Free what it limits, raise it, or turn the denial off.
     REQUESTS_DENIED = "requests_denied",
     /// Searches use old segments, so they may miss imported rows.
-    /// Wait while large segments load. Otherwise start more query nodes, or give them more memory.
+    /// Wait while large segments load. Otherwise relieve the node that the report names, or add the one that it lacks.
     COLLECTION_STALE = "collection_stale",
     /// Searches work, but a replica is missing or a load fails.
     /// Start the missing nodes, or give them more memory. Each replica needs nodes of its own.
@@ -123,6 +123,9 @@ kinds! {
     /// Other tasks of a collection keep failing, so its segments are not sorted or merged.
     /// Remove the cause on the data node, whose log says more. Roost tries again by itself.
     TASKS_FAILING = "tasks_failing",
+    /// A sort, an index or a compaction is unfinished after `compaction.task_wait_max_ms`.
+    /// The report says what it waits for. Start more data nodes, or end a hung task with `roostctl task cancel`.
+    TASKS_LATE = "tasks_late",
     /// A bulk import keeps failing, so its rows do not appear.
     /// Remove the cause, and Roost tries again. If the files are wrong, use `roostctl import-job abort`.
     IMPORT_FAILING = "import_failing",

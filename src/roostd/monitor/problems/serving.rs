@@ -122,7 +122,10 @@ impl Scene<'_> {
             CollectionFault::Stale => degraded(COLLECTION_STALE, COLLECTIONS)
                 .title(format!("Searches of {which} use old segments, so they may miss imported rows"))
                 .cause(format!("A delegator of {name} has not switched to the new ones{why}"))
-                .remedy("Wait while large segments load. Otherwise start more query nodes, or give them more memory."),
+                .remedy(
+                    "Wait while large segments load. If the cause names a node, read its log, and give it the CPU \
+                     time or the memory that it lacks. If a node is missing, start it.",
+                ),
             CollectionFault::Weakened => degraded(COLLECTION_DEGRADED, COLLECTIONS)
                 .title(format!("Searches of {which} work, but a replica is missing or a load fails"))
                 .cause(format!("{} of {} replicas of {name} answer{why}", first.answering(), first.replicas))

@@ -37,13 +37,16 @@ async fn compact(shared: &Shared, turn: usize, kind: &str) -> Result<u64, String
     let request = RunCompactionRequest { collection: rows::NAME.into(), kind: kind.into(), ..Default::default() };
     let ordered = answered(operator(shared, turn).run_compaction(request)).await;
     let ordered = ordered.map_err(|refusal| format!("{refusal:?}"))?;
-    let id = ordered.id.filter(|_| ordered.parts > 0).ok_or("there is nothing to compact")?;
+    let id = ordered.id.ok_or("there is nothing to compact")?;
     for turn in (0..LOOKS_MAX).take_while(|_| !shared.stopped()) {
         sleep(LOOK_EVERY).await;
         let described = answered(operator(shared, turn).describe_compaction(DescribeCompactionRequest { id })).await;
         let Ok(described) = described else { continue };
         let count = |state: &str| described.parts.iter().filter(|part| part.state == state).count();
-        if count("completed") + count("failed") == described.parts.len() {
+        // A request has no parts while it waits for sorts and indexes.
+        let waits =
+            described.parts.is_empty() && described.compaction.as_ref().is_some_and(|one| one.state == "running");
+        if !waits && count("completed") + count("failed") == described.parts.len() {
             return Ok(count("completed") as u64);
         }
     }
