@@ -221,6 +221,7 @@ impl Method {
     }
 
     /// Returns the encoded `common.Status` in the body of a reply.
+    #[cfg(test)]
     pub fn status_in<'b>(&self, body: &'b [u8]) -> Option<&'b [u8]> {
         let reply = roost_core::rpc::fields::message(body)?;
         match self.status? {

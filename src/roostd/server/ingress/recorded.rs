@@ -1,23 +1,18 @@
 //! Opens the record of a call, and gives it the verdict on the reply, which passes on unchanged.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use bytes::Bytes;
-use http::{HeaderMap, Request, Response};
-use http_body::{Body as HttpBody, Frame, SizeHint};
+use http::{Request, Response};
 use roost_core::access::Operator;
 use roost_core::cluster::peers::OPERATOR;
 use roost_core::rpc::source;
 use roost_core::trace::Timeline;
-use tonic::Status;
 use tonic::body::Body;
 
 use super::audit::{Secrets, is_rest_audited};
-use super::dispatch::{Ingress, Side, grpc_code};
+use super::dispatch::{Ingress, Side};
 use super::methods::Method;
-use super::reply_status::{Form, StatusReader};
+use super::reply_status::{Form, ReplyStatus, observe};
 use super::rest;
 use crate::monitor::calls::{Arrival, Outcome, Record, Verdict};
 
@@ -73,7 +68,7 @@ impl Recorded {
     /// one now.
     pub fn answered(mut self, mut response: Response<Body>) -> Response<Body> {
         self.secrets = self.is_audited.then(|| response.extensions_mut().remove()).flatten();
-        if let Some(failure) = failure_in(response.headers()) {
+        if let Some(failure) = ReplyStatus::failure_in(response.headers()) {
             self.judge(failure);
             return response;
         }
@@ -81,28 +76,21 @@ impl Recorded {
             None => Form::Rest(response.status()),
             // gRPC's own errors have the status 200.
             Some(_) if !response.status().is_success() => {
-                self.judge(Verdict::of_rest(response.status(), &[]));
+                self.judge(ReplyStatus::Rest(response.status(), Vec::new()));
                 return response;
             }
-            Some(Method { status: Some(at), proxied, server_streaming: false, .. }) => {
-                Form::Grpc { at, is_of_proxy: proxied }
-            }
+            Some(Method { status: Some(at), server_streaming: false, .. }) => Form::Grpc(at),
             Some(_) => {
-                self.judge(Verdict::OK);
+                self.judge(ReplyStatus::Success);
                 return response;
             }
         };
         self.record.begin_reply();
-        response.map(|body| {
-            let mut watched = Watched { body, call: Some(self), reader: Some(StatusReader::new(form)) };
-            if watched.body.is_end_stream() {
-                watched.end(None);
-            }
-            Body::new(watched)
-        })
+        response.map(|body| observe(body, Some(form), move |status| self.judge(status)))
     }
 
-    fn judge(&mut self, mut verdict: Verdict) {
+    fn judge(&mut self, status: ReplyStatus) {
+        let mut verdict = verdict_on(status, self.method.is_some_and(|method| method.proxied));
         if verdict.outcome != Outcome::Ok {
             let may_quote = self.is_audited && matches!(verdict.outcome, Outcome::Refused | Outcome::Error);
             verdict.reason = match self.secrets.clone() {
@@ -114,61 +102,12 @@ impl Recorded {
     }
 }
 
-/// Reads gRPC's status from headers or trailers.
-fn failure_in(headers: &HeaderMap) -> Option<Verdict> {
-    let status = (grpc_code(headers) != 0).then(|| Status::from_header_map(headers))??;
-    Some(Verdict::of_grpc(&status))
-}
-
-struct Watched {
-    body: Body,
-    /// `None` once the call is counted.
-    call: Option<Recorded>,
-    /// `None` once the status is known.
-    reader: Option<StatusReader>,
-}
-
-impl Watched {
-    fn see(&mut self, frame: &Frame<Bytes>) {
-        if let (Some(data), Some(reader), Some(call)) = (frame.data_ref(), &mut self.reader, &mut self.call)
-            && let Some(verdict) = reader.read(data)
-        {
-            call.judge(verdict);
-            self.reader = None;
-        }
-        if frame.is_trailers() || self.body.is_end_stream() {
-            self.end(frame.trailers_ref().and_then(failure_in));
-        }
-    }
-
-    /// Counts the call before its caller sees the end.
-    fn end(&mut self, failure: Option<Verdict>) {
-        let Some(mut call) = self.call.take() else { return };
-        if let Some(verdict) = failure.or_else(|| self.reader.as_ref().map(StatusReader::end)) {
-            call.judge(verdict);
-        }
-    }
-}
-
-impl HttpBody for Watched {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let polled = ready!(Pin::new(&mut self.body).poll_frame(context));
-        match &polled {
-            Some(Ok(frame)) => self.see(frame),
-            Some(Err(broken)) => self.end(Some(Verdict { outcome: Outcome::Error, reason: broken.message().into() })),
-            None => self.end(None),
-        }
-        Poll::Ready(polled)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+pub(super) fn verdict_on(status: ReplyStatus, is_of_proxy: bool) -> Verdict {
+    match status {
+        ReplyStatus::Success => Verdict::OK,
+        ReplyStatus::Milvus(status) => Verdict::of_milvus(status, is_of_proxy),
+        ReplyStatus::Grpc(status) => Verdict::of_grpc(&status),
+        ReplyStatus::Rest(status, body) => Verdict::of_rest(status, &body),
+        ReplyStatus::Broken(error) => Verdict { outcome: Outcome::Error, reason: error.message().into() },
     }
 }

@@ -1,14 +1,21 @@
 //! Reads Milvus' status from the first bytes of a reply while the reply passes. A success is recognized in place, so
-//! rows are neither buffered nor copied.
+//! rows are neither buffered nor copied. The metrics and the audit log both get their outcomes from here.
 
-use http::StatusCode;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use http_body::{Body as HttpBody, Frame, SizeHint};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use roost_core::pb::common;
 use roost_core::rpc::fields::{self, FRAME_HEADER};
+use tonic::Status;
+use tonic::body::Body;
 
+use super::dispatch::grpc_code;
 use super::methods::StatusAt;
-use crate::monitor::calls::Verdict;
 
 /// A failure is little more than a status, so a reply that needs more bytes is a success.
 const FAILURE_BYTES_MAX: usize = 64 << 10;
@@ -25,23 +32,110 @@ const REST_FAILURE_200: &[u8] = br#"200,"message""#;
 /// The form of a reply.
 #[derive(Clone, Copy)]
 pub(super) enum Form {
-    Grpc { at: StatusAt, is_of_proxy: bool },
+    Grpc(StatusAt),
     Rest(StatusCode),
 }
 
-pub(super) struct StatusReader {
+/// What a reply says about its call.
+#[derive(Debug)]
+pub(super) enum ReplyStatus {
+    Success,
+    Milvus(common::Status),
+    Grpc(Status),
+    /// With the beginning of its body.
+    Rest(StatusCode, Vec<u8>),
+    /// The reply broke off.
+    Broken(Status),
+}
+
+impl ReplyStatus {
+    /// Reads gRPC's failure from headers or trailers.
+    pub fn failure_in(headers: &HeaderMap) -> Option<Self> {
+        (grpc_code(headers) != 0).then(|| Status::from_header_map(headers))?.map(ReplyStatus::Grpc)
+    }
+}
+
+/// Returns a body that tells `observer` its status, and tells it again if the reply fails after that. The observer is
+/// dropped before the caller sees the end. Without a form, only gRPC's status counts.
+pub(super) fn observe(
+    body: Body,
+    form: Option<Form>,
+    observer: impl FnMut(ReplyStatus) + Send + Unpin + 'static,
+) -> Body {
+    let mut observed =
+        Observed { body, observer: Some(observer), reader: form.map(StatusReader::new), has_told: false };
+    if observed.body.is_end_stream() {
+        observed.end(None);
+    }
+    Body::new(observed)
+}
+
+struct Observed<O> {
+    body: Body,
+    observer: Option<O>,
+    reader: Option<StatusReader>,
+    has_told: bool,
+}
+
+impl<O: FnMut(ReplyStatus)> Observed<O> {
+    fn see(&mut self, frame: &Frame<Bytes>) {
+        if let (false, Some(data), Some(reader)) = (self.has_told, frame.data_ref(), &mut self.reader)
+            && let (Some(status), Some(observer)) = (reader.read(data), &mut self.observer)
+        {
+            observer(status);
+            self.has_told = true;
+        }
+        if frame.is_trailers() || self.body.is_end_stream() {
+            self.end(frame.trailers_ref().and_then(ReplyStatus::failure_in));
+        }
+    }
+
+    fn end(&mut self, failure: Option<ReplyStatus>) {
+        let Some(mut observer) = self.observer.take() else { return };
+        match failure {
+            Some(failure) => observer(failure),
+            None if self.has_told => {}
+            None => observer(self.reader.as_ref().map_or(ReplyStatus::Success, StatusReader::end)),
+        }
+    }
+}
+
+impl<O: FnMut(ReplyStatus) + Unpin> HttpBody for Observed<O> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let polled = ready!(Pin::new(&mut self.body).poll_frame(context));
+        match &polled {
+            Some(Ok(frame)) => self.see(frame),
+            Some(Err(broken)) => self.end(Some(ReplyStatus::Broken(broken.clone()))),
+            None => self.end(None),
+        }
+        Poll::Ready(polled)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+struct StatusReader {
     form: Form,
     /// The start of the reply, if its first piece did not decide.
     begun: Vec<u8>,
 }
 
 impl StatusReader {
-    pub fn new(form: Form) -> Self {
+    fn new(form: Form) -> Self {
         StatusReader { form, begun: Vec::new() }
     }
 
     /// Returns `None` while more of the reply is needed.
-    pub fn read(&mut self, piece: &[u8]) -> Option<Verdict> {
+    fn read(&mut self, piece: &[u8]) -> Option<ReplyStatus> {
         if self.begun.is_empty()
             && let Some(verdict) = self.judge(piece)
         {
@@ -53,20 +147,22 @@ impl StatusReader {
         })
     }
 
-    /// Returns the verdict on a reply of which no more is read.
-    pub fn end(&self) -> Verdict {
+    /// Returns the status of a reply of which no more is read.
+    fn end(&self) -> ReplyStatus {
         match self.form {
-            Form::Rest(status) if !is_rest_success(status, &self.begun) => Verdict::of_rest(status, &self.begun),
-            _ => Verdict::OK,
+            Form::Rest(status) if !is_rest_success(status, &self.begun) => {
+                ReplyStatus::Rest(status, self.begun.clone())
+            }
+            _ => ReplyStatus::Success,
         }
     }
 
-    fn judge(&self, begun: &[u8]) -> Option<Verdict> {
+    fn judge(&self, begun: &[u8]) -> Option<ReplyStatus> {
         match self.form {
-            Form::Grpc { at, is_of_proxy } => Some(of_status(status_in(at, begun)?, is_of_proxy)),
+            Form::Grpc(at) => Some(of_status(status_in(at, begun)?)),
             Form::Rest(status) => {
                 let is_enough = begun.len() >= REST_START.len() + REST_FAILURE_200.len();
-                (is_enough && is_rest_success(status, begun)).then_some(Verdict::OK)
+                (is_enough && is_rest_success(status, begun)).then_some(ReplyStatus::Success)
             }
         }
     }
@@ -92,11 +188,11 @@ fn status_in(at: StatusAt, begun: &[u8]) -> Option<&[u8]> {
     }
 }
 
-fn of_status(status: &[u8], is_of_proxy: bool) -> Verdict {
+fn of_status(status: &[u8]) -> ReplyStatus {
     if CODES.iter().all(|field| fields::integer(status, *field) == Ok(0)) {
-        return Verdict::OK;
+        return ReplyStatus::Success;
     }
-    Verdict::of_milvus(common::Status::decode(status).unwrap_or_default(), is_of_proxy)
+    common::Status::decode(status).map_or(ReplyStatus::Success, ReplyStatus::Milvus)
 }
 
 fn is_rest_success(status: StatusCode, begun: &[u8]) -> bool {
@@ -116,10 +212,11 @@ mod tests {
     use roost_core::pb::milvus::{ComponentInfo, ComponentStates, ShowCollectionsResponse};
 
     use super::*;
-    use crate::monitor::calls::Outcome;
+    use crate::monitor::calls::{Outcome, Verdict};
+    use crate::server::ingress::recorded::verdict_on;
 
     fn grpc(at: StatusAt) -> Form {
-        Form::Grpc { at, is_of_proxy: true }
+        Form::Grpc(at)
     }
 
     fn framed(message: &impl Message) -> Vec<u8> {
@@ -129,8 +226,8 @@ mod tests {
     /// Also returns how many bytes were copied.
     fn read<'a>(form: Form, pieces: impl IntoIterator<Item = &'a [u8]>) -> (Verdict, usize) {
         let mut reader = StatusReader::new(form);
-        let verdict = pieces.into_iter().find_map(|piece| reader.read(piece)).unwrap_or_else(|| reader.end());
-        (verdict, reader.begun.len())
+        let status = pieces.into_iter().find_map(|piece| reader.read(piece)).unwrap_or_else(|| reader.end());
+        (verdict_on(status, true), reader.begun.len())
     }
 
     #[test]

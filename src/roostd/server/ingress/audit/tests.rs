@@ -44,7 +44,7 @@ impl Fixture {
         Fixture { audit: Audit::new().unwrap(), methods: Methods::known().unwrap() }
     }
 
-    /// Returns the log of one call. Without a response, its caller leaves.
+    /// Returns the log of one call. Without a response, its caller leaves. One without a type is of the REST API.
     fn log(
         &self,
         path: &str,
@@ -62,7 +62,8 @@ impl Fixture {
         let body = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat();
         let audited = Audited { method: self.methods.get(path).unwrap(), call: &call, parts: &parts, body: &body };
         // Not by `begin`, whose check of the level other tests' threads can influence.
-        let pending = Pending::new(self.audit.entry(audited, None), Some(audited.method));
+        let is_json = response.as_ref().is_some_and(|response| !response.headers().contains_key("content-type"));
+        let pending = Pending::new(self.audit.entry(audited, None), (!is_json).then_some(audited.method));
         match response {
             Some(response) => {
                 futures::executor::block_on(observed(Some(pending), response).into_body().collect()).unwrap();
@@ -173,6 +174,18 @@ fn options_and_errors_show_no_secret() {
     let log = fixture.log(&path, "alice", &request, Some(refusal));
     for shown in [r#"outcome="refused" code=1100 reason="(secret) is wrong"#, "cipher.key", "@bucket/path", "jieba"] {
         assert!(log.contains(shown) && !log.contains(SECRET), "{shown}: {log}");
+    }
+}
+
+#[test]
+fn code_200_of_the_rest_api_is_a_success_or_a_missing_partition() {
+    let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/DropPartition"));
+    for (reply, outcome) in [
+        (r#"{"code":200,"data":{}}"#, r#"outcome="done" code=0"#),
+        (r#"{"code":200,"message":"partition not found"}"#, r#"outcome="refused" code=200"#),
+    ] {
+        let log = fixture.log(&path, "alice", &[], Some(http::Response::new(tonic::body::Body::new(reply.to_owned()))));
+        assert!(log.contains(outcome), "{log}");
     }
 }
 
