@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{self, ServerConfig};
 use super::chain::Chain;
 use super::identity::Identity;
 use super::verifier::server_name;
-use super::{Authorities, ByListener, HTTP1, HTTP2, PROVIDER, Stream, TlsError, wording};
+use super::{Authorities, ByListener, HTTP1, HTTP2, PROVIDER, Stream, TlsError, threads, wording};
 use crate::config::{LinkKind, LinkSettings, TlsMode};
 use crate::process::throttle::Throttle;
 
@@ -109,7 +109,8 @@ impl Acceptor {
 
     async fn handshake(&self, socket: TcpStream) -> io::Result<Stream> {
         let config = self.config().map_err(io::Error::other)?;
-        let stream = TlsAcceptor::from(Arc::new(config)).accept(socket).await.map_err(|error| self.reword(error))?;
+        let handshake = TlsAcceptor::from(Arc::new(config)).accept(socket);
+        let stream = threads::of_listener(self.kind).run(handshake).await.map_err(|error| self.reword(error))?;
         self.check_names(stream.get_ref().1.peer_certificates().unwrap_or_default())?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }

@@ -1,27 +1,27 @@
 //! The fields of a certificate (RFC 5280, section 4.1), and the form in which webpki reads them.
+//!
+//! Libraries read and write every byte. x509-cert's own type of a certificate refuses some that Go accepts, such as
+//! those with long serial numbers, and cannot be changed. So each field is decoded only when it is needed.
 
 use std::net::IpAddr;
 
-use chrono::NaiveDateTime;
+use der::asn1::{Any, AnyRef, BitString, UintRef};
+use der::oid::ObjectIdentifier;
+use der::oid::db::rfc5280::{
+    ID_CE_BASIC_CONSTRAINTS, ID_CE_CERTIFICATE_POLICIES, ID_CE_INHIBIT_ANY_POLICY, ID_CE_POLICY_MAPPINGS,
+    ID_CE_SUBJECT_ALT_NAME,
+};
+use der::{Decode, Encode, Sequence};
 use tokio_rustls::rustls::pki_types::{CertificateDer, alg_id};
+use x509_cert::Version;
+use x509_cert::ext::Extension;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::time::Time;
 
 use super::PROVIDER;
-use super::der::{self, content, elements, sequence};
 
-/// The first bytes of optional fields, and of the kinds of times and names.
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-const UTC_TIME: u8 = 0x17;
-const DNS_NAME: u8 = 0x82;
-const IP_ADDRESS: u8 = 0x87;
-const VERSION_3: &[u8] = &[VERSION, 3, 2, 1, 2];
-const TRUE: &[u8] = &[1, 1, 0xff];
-
-/// Extensions, by their number below 2.5.29.
-const SUBJECT_ALT_NAME: u8 = 17;
-const BASIC_CONSTRAINTS: u8 = 19;
 /// These restrict nothing unless policyConstraints demands a policy, and webpki refuses that extension.
-const POLICIES: [u8; 3] = [32, 33, 54];
+const POLICIES: [ObjectIdentifier; 3] = [ID_CE_CERTIFICATE_POLICIES, ID_CE_POLICY_MAPPINGS, ID_CE_INHIBIT_ANY_POLICY];
 
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 
@@ -32,16 +32,45 @@ pub(super) enum ChainRole {
     Issuer,
 }
 
-/// Each field is in DER. Nothing is verified yet.
+#[derive(Clone, Debug, Sequence)]
+struct Envelope {
+    fields: Any,
+    algorithm: Any,
+    signature: Any,
+}
+
+#[derive(Clone, Debug, Sequence)]
+struct Fields {
+    #[asn1(context_specific = "0", optional = "true")]
+    version: Option<Version>,
+    serial_number: Any,
+    algorithm: Any,
+    issuer: Any,
+    validity: Vec<Any>,
+    subject: Any,
+    key: PublicKey,
+    #[asn1(context_specific = "1", tag_mode = "IMPLICIT", optional = "true")]
+    issuer_id: Option<BitString>,
+    #[asn1(context_specific = "2", tag_mode = "IMPLICIT", optional = "true")]
+    subject_id: Option<BitString>,
+    #[asn1(context_specific = "3", optional = "true")]
+    extensions: Option<Vec<Any>>,
+}
+
+#[derive(Clone, Debug, Sequence)]
+struct PublicKey {
+    algorithm: Any,
+    bits: BitString,
+}
+
+/// Nothing is verified yet.
 #[derive(Debug)]
 pub(super) struct Certificate {
     /// What the signature covers.
     pub signed: Vec<u8>,
-    algorithm_and_signature: Vec<u8>,
-    is_version_3: bool,
-    /// The serial number, the algorithm, the issuer, the validity, the subject and the public key.
-    fields: [Vec<u8>; 6],
-    extensions: Vec<Vec<u8>>,
+    envelope: Envelope,
+    fields: Fields,
+    public_key: Vec<u8>,
 }
 
 /// A certificate in the form that webpki reads. Its signature is still that of the original.
@@ -53,83 +82,73 @@ pub(super) struct NormalForm {
 
 impl Certificate {
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let [signed, algorithm, signature] = elements(bytes)?.try_into().ok()?;
-        let mut rest = elements(signed)?.into_iter().peekable();
-        let is_version_3 = rest.next_if(|field| field.starts_with(&[VERSION])).is_some_and(|field| field == VERSION_3);
-        let fields = Vec::from_iter(rest.by_ref().take(6).map(Vec::from)).try_into().ok()?;
-        let extensions = match rest.find(|field| field.starts_with(&[EXTENSIONS])) {
-            Some(field) if is_version_3 => elements(content(field)?)?.into_iter().map(Vec::from).collect(),
-            Some(_) => return None,
-            None => Vec::new(),
-        };
-        Some(Certificate {
-            signed: signed.to_vec(),
-            algorithm_and_signature: [algorithm, signature].concat(),
-            is_version_3,
-            fields,
-            extensions,
-        })
+        let envelope = Envelope::from_der(bytes).ok()?;
+        let fields: Fields = envelope.fields.decode_as().ok()?;
+        if fields.extensions.is_some() && fields.version != Some(Version::V3) {
+            return None;
+        }
+        let (signed, public_key) = (envelope.fields.to_der().ok()?, fields.key.to_der().ok()?);
+        Some(Certificate { signed, envelope, fields, public_key })
     }
 
     /// Leaves out what Go ignores and webpki refuses: an old version, unique ids, policies, and that a leaf is a CA.
-    pub fn normalize(&self, role: ChainRole) -> NormalForm {
-        let is_ignored = |id| POLICIES.contains(&id) || (id == BASIC_CONSTRAINTS && role == ChainRole::Leaf);
-        let kept = self.extensions.iter().filter(|extension| !standard_id(extension).is_some_and(is_ignored));
-        let extensions = der::tagged(3, &sequence(kept));
-        let signed = sequence([VERSION_3, &self.fields.concat(), &extensions]);
-        NormalForm { der: sequence([&signed, &self.algorithm_and_signature]).into(), signed }
+    pub fn normalize(&self, role: ChainRole) -> Option<NormalForm> {
+        let is_ignored = |Extension { extn_id: id, .. }| {
+            POLICIES.contains(&id) || (id == ID_CE_BASIC_CONSTRAINTS && role == ChainRole::Leaf)
+        };
+        let all = self.fields.extensions.iter().flatten();
+        let kept = all.filter(|extension| !extension.decode_as::<Extension>().is_ok_and(is_ignored));
+        let (version, extensions) = (Some(Version::V3), Some(kept.cloned().collect()));
+        let fields = Fields { version, issuer_id: None, subject_id: None, extensions, ..self.fields.clone() };
+        let envelope = Envelope { fields: Any::encode_from(&fields).ok()?, ..self.envelope.clone() };
+        Some(NormalForm { der: envelope.to_der().ok()?.into(), signed: envelope.fields.to_der().ok()? })
     }
 
     pub fn names_as_issuer(&self, other: &Certificate) -> bool {
-        let ([_, _, issuer, ..], [.., subject, _]) = (&self.fields, &other.fields);
-        issuer == subject
+        self.fields.issuer == other.fields.subject
     }
 
-    /// Returns the Unix times of its start and its end.
+    /// Returns the Unix times of its start and its end. Go writes the year 1 for an unset start, which counts as 1970.
     pub fn validity(&self) -> Option<[i64; 2]> {
-        let [.., validity, _, _] = &self.fields;
-        let [start, end] = elements(validity)?.try_into().ok()?;
-        Some([unix_time(start)?, unix_time(end)?])
+        let unix = |time: &Any| Some(Time::from_der(&time.to_der().ok()?).ok()?.to_unix_duration().as_secs());
+        let [start, end] = &self.fields.validity[..] else { return None };
+        Some([unix(start).unwrap_or(0), unix(end)?].map(u64::cast_signed))
     }
 
     /// Returns the SubjectPublicKeyInfo.
     pub fn public_key(&self) -> &[u8] {
-        let [.., key] = &self.fields;
-        key
+        &self.public_key
     }
 
     /// Before version 3 a certificate could not tell, and only roots were CAs.
     pub fn may_be_authority(&self) -> bool {
-        if !self.is_version_3 {
+        if self.fields.version != Some(Version::V3) {
             return self.names_as_issuer(self);
         }
-        let constraints = self.extension(BASIC_CONSTRAINTS).unwrap_or_default();
-        constraints.first() == Some(&TRUE)
+        self.extension(ID_CE_BASIC_CONSTRAINTS).first().is_some_and(|is_ca| is_ca.decode_as::<bool>() == Ok(true))
     }
 
     /// Returns the hosts among the subject's alternative names.
     pub fn hosts(&self) -> Vec<String> {
-        let host = |name: &[u8]| match *name.first()? {
-            DNS_NAME => Some(content(name)?.escape_ascii().to_string()),
-            IP_ADDRESS => Some(ip_address(content(name)?)?.to_string()),
+        let host = |name: &Any| match GeneralName::from_der(&name.to_der().ok()?).ok()? {
+            GeneralName::DnsName(name) => Some(name.as_bytes().escape_ascii().to_string()),
+            GeneralName::IpAddress(address) => Some(ip_address(address.as_bytes())?.to_string()),
             _ => None,
         };
-        self.extension(SUBJECT_ALT_NAME).unwrap_or_default().into_iter().filter_map(host).collect()
+        self.extension(ID_CE_SUBJECT_ALT_NAME).iter().filter_map(host).collect()
     }
 
     pub fn has_supported_signature(&self) -> bool {
-        let [_, algorithm, ..] = &self.fields;
         let supported = PROVIDER.signature_verification_algorithms.all;
-        content(algorithm).is_some_and(|id| supported.iter().any(|one| *one.signature_alg_id() == *id))
+        supported.iter().any(|one| *one.signature_alg_id() == *self.fields.algorithm.value())
     }
 
     /// Names the key if ring cannot verify its signatures.
     pub fn unsupported_key(&self) -> Option<String> {
-        let [algorithm, key] = elements(self.public_key())?.try_into().ok()?;
-        let algorithm = content(algorithm)?;
+        let algorithm = self.fields.key.algorithm.value();
         if *algorithm == *alg_id::RSA_ENCRYPTION {
-            let modulus = content(elements(content(key)?.get(1..)?)?.first()?)?;
-            let bytes = modulus.iter().skip_while(|byte| **byte == 0).count();
+            let numbers = Vec::<AnyRef<'_>>::from_der(self.fields.key.bits.raw_bytes()).ok()?;
+            let bytes = UintRef::new(numbers.first()?.value()).ok()?.as_bytes().len();
             return (!RSA_BYTES.contains(&bytes)).then(|| format!("an RSA key of {} bits", bytes * 8));
         }
         if *algorithm == *alg_id::ECDSA_P521 {
@@ -140,34 +159,17 @@ impl Certificate {
         (!is_supported).then(|| "a key other than plain RSA, P-256, P-384 or Ed25519".to_owned())
     }
 
-    /// Returns the elements of an extension's value.
-    fn extension(&self, id: u8) -> Option<Vec<&[u8]>> {
-        let extension = self.extensions.iter().find(|extension| standard_id(extension) == Some(id))?;
-        elements(content(elements(extension)?.last()?)?)
-    }
-}
-
-fn standard_id(extension: &[u8]) -> Option<u8> {
-    match content(extension)?[..] {
-        [6, 3, 0x55, 0x1d, id, ..] => Some(id),
-        _ => None,
+    /// Returns the elements of an extension's value, or none.
+    fn extension(&self, id: ObjectIdentifier) -> Vec<Any> {
+        let mut readable = self.fields.extensions.iter().flatten().filter_map(|one| one.decode_as::<Extension>().ok());
+        let found = readable.find(|extension| extension.extn_id == id);
+        found.and_then(|extension| Vec::from_der(extension.extn_value.as_bytes()).ok()).unwrap_or_default()
     }
 }
 
 fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-}
-
-fn unix_time(element: &[u8]) -> Option<i64> {
-    let time = str::from_utf8(content(element)?).ok()?;
-    let century = match *element.first()? {
-        UTC_TIME if time < "50" => "20",
-        UTC_TIME => "19",
-        _ => "",
-    };
-    let time = NaiveDateTime::parse_from_str(&format!("{century}{time}"), "%Y%m%d%H%M%SZ").ok()?;
-    Some(time.and_utc().timestamp())
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@
 //! certificate in a normal form, and checks the path, the dates, the purposes and the constraints on that. Signatures
 //! are checked on the original bytes, from which the normal form is derived.
 
+use std::cell::Cell;
+
 use tokio_rustls::rustls::Error;
 use tokio_rustls::rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, ServerName, SignatureVerificationAlgorithm, TrustAnchor,
@@ -15,8 +17,10 @@ use super::certificate::{Certificate, ChainRole, NormalForm};
 use super::{PROVIDER, wording};
 
 const ANY_EXTENDED_KEY_USAGE: &[usize] = &[2, 5, 29, 37, 0];
-/// webpki tries all orders of them before it checks a signature, so a stranger could keep it busy with more.
 const INTERMEDIATES_MAX: usize = 8;
+/// Certificates that the search for a path may visit. webpki tries all orders of intermediates that have one name, and
+/// would visit 200,000. A chain with cross-signed CAs needs about ten.
+const VISITS_MAX: usize = 32;
 
 /// What the other side has shown.
 #[derive(Debug)]
@@ -29,7 +33,7 @@ impl Chain {
     pub fn parse(leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<Self, Error> {
         let read = |bytes: &[u8], role| {
             let certificate = Certificate::parse(bytes)?;
-            let normal = certificate.normalize(role);
+            let normal = certificate.normalize(role)?;
             Some((certificate, normal))
         };
         Ok(Chain {
@@ -64,13 +68,13 @@ impl Chain {
         let algorithms = Vec::from_iter(adapted.iter().map(|one| one as &dyn SignatureVerificationAlgorithm));
         let intermediates = Vec::from_iter(self.intermediates.iter().map(|(_, normal)| normal.der.clone()));
         let leaf = EndEntityCert::try_from(self.normal_leaf())?;
-        leaf.verify_for_usage(&algorithms, anchors, &intermediates, now, OrAnyUsage(usage), None, None).map(drop)
+        leaf.verify_for_usage(&algorithms, anchors, &intermediates, now, UsageCheck::new(usage), None, None).map(drop)
     }
 
     /// Checks the leaf's dates and purposes. webpki does that before it looks for an issuer.
     pub fn verify_leaf_alone(&self, usage: KeyUsage, now: UnixTime) -> Result<(), webpki::Error> {
         let leaf = EndEntityCert::try_from(self.normal_leaf())?;
-        match leaf.verify_for_usage(&[], &[], &[], now, OrAnyUsage(usage), None, None) {
+        match leaf.verify_for_usage(&[], &[], &[], now, UsageCheck::new(usage), None, None) {
             Ok(_) | Err(webpki::Error::UnknownIssuer) => Ok(()),
             Err(error) => Err(error),
         }
@@ -113,12 +117,24 @@ impl SignatureVerificationAlgorithm for OnOriginal<'_> {
     }
 }
 
-/// Also accepts a certificate that is for any purpose.
-struct OrAnyUsage(KeyUsage);
+/// Also accepts a certificate that is for any purpose. webpki calls it at each visit, so it ends a long search too.
+struct UsageCheck {
+    usage: KeyUsage,
+    visits: Cell<usize>,
+}
 
-impl ExtendedKeyUsageValidator for OrAnyUsage {
+impl UsageCheck {
+    fn new(usage: KeyUsage) -> Self {
+        UsageCheck { usage, visits: Cell::new(0) }
+    }
+}
+
+impl ExtendedKeyUsageValidator for UsageCheck {
     fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
-        match self.0.validate(purposes) {
+        if self.visits.replace(self.visits.get() + 1) >= VISITS_MAX {
+            return Err(webpki::Error::MaximumPathBuildCallsExceeded);
+        }
+        match self.usage.validate(purposes) {
             Err(webpki::Error::RequiredEkuNotFoundContext(RequiredEkuNotFoundContext { present, .. }))
                 if present.iter().any(|purpose| purpose == ANY_EXTENDED_KEY_USAGE) =>
             {

@@ -42,6 +42,7 @@ struct Client {
     /// `None`: the called host.
     server_name: Option<ServerName<'static>>,
     protocol: &'static [u8],
+    is_for_raft: bool,
 }
 
 impl Connector {
@@ -53,12 +54,20 @@ impl Connector {
             identity: identity.map(identity::load).transpose()?,
             server_name: name.map(server_name).transpose()?,
             protocol: HTTP2,
+            is_for_raft: false,
         })))
     }
 
     /// Requires TLS, and shows no certificate.
     pub fn trusting(authorities: Arc<Authorities>) -> Self {
-        Connector(Some(Client { is_required: true, authorities, identity: None, server_name: None, protocol: HTTP2 }))
+        Connector(Some(Client {
+            is_required: true,
+            authorities,
+            identity: None,
+            server_name: None,
+            protocol: HTTP2,
+            is_for_raft: false,
+        }))
     }
 
     pub(super) fn of(
@@ -75,6 +84,7 @@ impl Connector {
             identity,
             server_name: settings.server_name.as_deref().map(server_name).transpose()?,
             protocol: HTTP2,
+            is_for_raft: false,
         })))
     }
 
@@ -133,7 +143,7 @@ impl Connector {
 
     /// Returns the same for Raft.
     pub fn dial(&self) -> Dial {
-        let connector = self.clone();
+        let connector = Connector(self.0.clone().map(|client| Client { is_for_raft: true, ..client }));
         Arc::new(move |address| {
             let connector = connector.clone();
             Box::pin(async move {
@@ -171,7 +181,8 @@ impl Client {
     async fn handshake(&self, address: &str, socket: TcpStream) -> io::Result<Stream> {
         let name = self.name_of(address).map_err(io::Error::other)?;
         let config = self.config().map_err(io::Error::other)?;
-        let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await?;
+        let handshake = TlsConnector::from(Arc::new(config)).connect(name, socket);
+        let stream = if self.is_for_raft { super::threads::OF_RAFT.run(handshake).await } else { handshake.await }?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 

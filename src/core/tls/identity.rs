@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use der::asn1::{AnyRef, BitStringRef};
+use der::{Decode, Encode, Sequence};
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey};
+use x509_cert::spki::SubjectPublicKeyInfoRef;
 
 use super::certificate::Certificate;
 use super::chain::Chain;
-use super::der::{content, elements, sequence, tagged};
 use super::files::{Pem, Watched};
 use super::{PROVIDER, TlsError, wording};
 use crate::config::PemFile;
@@ -53,9 +55,17 @@ fn signing_key(key: &[u8]) -> Option<Arc<dyn SigningKey>> {
 
 /// Java writes elliptic keys without their public part (RFC 5915). ring demands that part, and checks it.
 fn with_public_key(key: &[u8], certificate: &Certificate) -> Option<Vec<u8>> {
-    let outer = elements(key)?;
-    let inside_pkcs8 = outer.get(2).and_then(|wrapped| elements(content(wrapped)?));
+    let outer = Vec::<AnyRef<'_>>::from_der(key).ok()?;
+    let inside_pkcs8 = outer.get(2).and_then(|wrapped| Vec::<AnyRef<'_>>::from_der(wrapped.value()).ok());
     let [version, secret, ..] = inside_pkcs8.unwrap_or(outer)[..] else { return None };
-    let public = tagged(1, elements(certificate.public_key())?.last()?);
-    Some(sequence([version, secret, &public]))
+    let public = SubjectPublicKeyInfoRef::from_der(certificate.public_key()).ok()?.subject_public_key;
+    EllipticKey { version, secret, public }.to_der().ok()
+}
+
+#[derive(Sequence)]
+struct EllipticKey<'k> {
+    version: AnyRef<'k>,
+    secret: AnyRef<'k>,
+    #[asn1(context_specific = "1")]
+    public: BitStringRef<'k>,
 }

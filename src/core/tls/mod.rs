@@ -8,10 +8,12 @@ mod authorities;
 mod certificate;
 mod chain;
 mod connector;
-mod der;
 mod files;
 mod identity;
 mod stream;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+mod threads;
 mod trust;
 mod verifier;
 mod wording;

@@ -25,7 +25,7 @@ struct Trusted {
 impl Trusted {
     fn parse(bytes: &CertificateDer<'_>) -> Option<Self> {
         let certificate = Certificate::parse(bytes)?;
-        let anchor = webpki::anchor_from_trusted_cert(&certificate.normalize(ChainRole::Issuer).der).ok()?.to_owned();
+        let anchor = webpki::anchor_from_trusted_cert(&certificate.normalize(ChainRole::Issuer)?.der).ok()?.to_owned();
         Some(Trusted { validity: certificate.validity()?, certificate, anchor })
     }
 

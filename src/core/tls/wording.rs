@@ -62,7 +62,9 @@ pub(super) fn of_webpki(error: webpki::Error) -> Error {
         UnsupportedSignatureAlgorithmContext(_) => flawed(UNKNOWN_SIGNATURE, SIGN_AGAIN),
         UnsupportedCriticalExtension => flawed(UNKNOWN_EXTENSION, &reissue(None)),
         EndEntityUsedAsCa => flawed("is signed by a certificate that lacks basicConstraints=CA:TRUE", PIN),
-        PathLenConstraintViolated | MaximumPathDepthExceeded => flawed("has too many intermediate CAs", PIN),
+        PathLenConstraintViolated | MaximumPathDepthExceeded | MaximumPathBuildCallsExceeded => {
+            flawed("has too many intermediate CAs", PIN)
+        }
         NameConstraintViolation | MalformedNameConstraint | MalformedDnsIdentifier | InvalidNetworkMaskConstraint => {
             flawed("breaks the nameConstraints of its CA, or Roost cannot check them", PIN)
         }

@@ -5,11 +5,15 @@
 
 #[path = "../../../src/roostd/server/authority.rs"]
 mod authority;
+mod certificates;
+mod compressed;
 mod frames;
 mod headers;
 mod json;
 mod paths;
 mod pieces;
+#[path = "../../../src/roostd/server/ingress/s2.rs"]
+mod s2;
 mod snapshot;
 
 pub struct Parser {
@@ -19,12 +23,14 @@ pub struct Parser {
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-pub static PARSERS: [Parser; 5] = [
+pub static PARSERS: [Parser; 7] = [
     Parser { name: "frames", check: frames::check, seeds: frames::seeds },
     Parser { name: "snapshot", check: snapshot::check, seeds: snapshot::seeds },
     Parser { name: "headers", check: headers::check, seeds: headers::seeds },
     Parser { name: "json", check: json::check, seeds: json::seeds },
     Parser { name: "paths", check: paths::check, seeds: paths::seeds },
+    Parser { name: "certificates", check: certificates::check, seeds: certificates::seeds },
+    Parser { name: "s2", check: compressed::check, seeds: compressed::seeds },
 ];
 
 #[cfg(test)]

@@ -1,0 +1,19 @@
+//! The reader of the certificates in a handshake. An input is a chain, with a separator between its certificates.
+
+use roost_core::tls::testing::{genuine_chain, is_trusted};
+
+const SEPARATOR: &[u8] = b"\n-----\n";
+
+pub fn check(mut input: &[u8]) -> bool {
+    let mut chain = Vec::new();
+    while let Some(end) = input.windows(SEPARATOR.len()).position(|window| window == SEPARATOR) {
+        chain.push(&input[..end]);
+        input = &input[end + SEPARATOR.len()..];
+    }
+    chain.push(input);
+    is_trusted(&chain)
+}
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    vec![genuine_chain().join(SEPARATOR)]
+}
