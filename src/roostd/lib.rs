@@ -34,6 +34,8 @@ pub use roost_streamingcoord as streamingcoord;
 
 pub mod limits;
 
+pub mod budget;
+
 pub mod backup;
 pub mod etcd;
 pub mod settings;

@@ -16,8 +16,6 @@ pub const HEALTH_WATCHES_MAX: usize = 4096;
 pub const WATCHES_PER_REFLECTION: u32 = 64;
 /// Listings of up to [`REPLY_BYTES_MAX`] that are read from the tables at once; further ones wait.
 pub const LISTINGS_IN_PROGRESS_MAX: usize = 4;
-/// Total size of buffered request bodies and of listings that are being sent.
-pub const CALL_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
 /// Time that a stopping node gives open calls to finish.
 pub const DRAIN_WAIT: Duration = Duration::from_secs(5);
 
@@ -28,9 +26,6 @@ pub const ETCD_MESSAGE_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + (512 << 10);
 /// Maximum size of a reply. Several times the Range reply for a Milvus with 65,536 collections and a key for every
 /// field and partition. etcd has no limit, and its clients accept any size.
 pub const ETCD_REPLY_BYTES_MAX: usize = 256 << 20;
-/// Total size of requests without a reply, including incomplete messages of streams. A hundred of the largest requests
-/// fit, and more than the relay may have in flight.
-pub const ETCD_CALL_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
 /// Concurrent unary calls of etcd clients on one node. Lock and Campaign may wait for other clients for any time, so
 /// these calls are limited separately from Milvus' calls.
 pub const ETCD_CALLS_MAX: usize = 16_384;

@@ -99,6 +99,14 @@ impl Node {
         self.signal("HUP");
     }
 
+    /// Returns the most resident memory that the process has had. Only Linux tells it.
+    pub fn peak_memory_bytes(&self) -> usize {
+        let pid = self.child.as_ref().expect("the node is running").id();
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        peak.expect("the node is running").trim().parse::<usize>().unwrap() << 10
+    }
+
     fn signal(&self, name: &str) {
         let pid = self.child.as_ref().expect("the node is running").id().to_string();
         let done = Command::new("kill").args([&format!("-{name}"), &pid]).status().unwrap();

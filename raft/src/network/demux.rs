@@ -25,14 +25,25 @@ const HEAD_BYTES: usize = 512;
 pub struct Accepted {
     head: BytesMut,
     wire: Wire,
+    pub(super) on_admission: Option<Box<dyn FnOnce() + Send>>,
 }
 
 impl Accepted {
     /// Waits for the first bytes. There are none if the connection ends at once.
-    async fn receive(mut wire: Wire) -> io::Result<Self> {
+    pub async fn receive(mut wire: Wire) -> io::Result<Self> {
         let mut head = BytesMut::with_capacity(HEAD_BYTES);
         wire.read_buf(&mut head).await?;
-        Ok(Accepted { head, wire })
+        Ok(Accepted { head, wire, on_admission: None })
+    }
+
+    /// Whether the connection is for an [`AppendService`].
+    pub fn is_for_appends(&self) -> bool {
+        self.head.first() == Some(&FIRST_BYTE)
+    }
+
+    /// Has the [`AppendService`] call `notify` once the caller has proved that it is a peer.
+    pub fn on_admission(self, notify: impl FnOnce() + Send + 'static) -> Self {
+        Accepted { on_admission: Some(Box::new(notify)), ..self }
     }
 
     pub(super) fn frames(self, bytes_max: usize) -> Frames {
@@ -74,7 +85,7 @@ where
                     Err(error) => return Some(Err(error)),
                 },
                 Some(arrival) = self.silent.next() => match arrival {
-                    Ok(arrival) if arrival.head.first() == Some(&FIRST_BYTE) => {
+                    Ok(arrival) if arrival.is_for_appends() => {
                         self.appending.spawn((self.appends)(arrival));
                     }
                     Ok(arrival) if !arrival.head.is_empty() => return Some(Ok(arrival)),

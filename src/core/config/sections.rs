@@ -20,11 +20,13 @@ pub struct Node {
     pub name: Option<String>,
     /// The directory for RocksDB and snapshots. Must not be shared with other nodes.
     pub data_dir: PathBuf,
+    /// The memory that this node may use. 0 stands for the limit of its container, or else the machine's memory.
+    pub memory_bytes: u64,
 }
 
 impl Default for Node {
     fn default() -> Self {
-        Self { id: 0, name: None, data_dir: PathBuf::from("/var/lib/roost") }
+        Self { id: 0, name: None, data_dir: PathBuf::from("/var/lib/roost"), memory_bytes: 0 }
     }
 }
 

@@ -150,6 +150,7 @@ impl Config {
     fn check_sizes(&self, found: &mut Problems) {
         let (raft, storage) = (&self.raft, &self.storage);
         let sizes = [
+            ("node.memory_bytes", self.node.memory_bytes, 0),
             ("raft.snapshot_log_bytes", raft.snapshot_log_bytes, SNAPSHOT_LOG_BYTES_MIN),
             ("raft.keep_log_bytes", raft.keep_log_bytes, SNAPSHOT_LOG_BYTES_MIN),
             ("raft.max_proposal_bytes_in_flight", raft.max_proposal_bytes_in_flight, PROPOSAL_BYTES_MIN),

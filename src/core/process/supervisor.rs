@@ -25,6 +25,11 @@ fn send(state: &str) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
 }
 
+/// Returns how many files and connections this process may have open.
+pub fn open_files_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
 /// Raises the soft limit to the hard one. The usual 1024 are fewer than the connections of one listener.
 pub fn raise_open_files_limit() {
     let limit = getrlimit(Resource::Nofile);

@@ -22,8 +22,10 @@ use crate::limits;
 /// Bytes that etcd counts in addition to the request, for its own log entry around it.
 const ETCD_REQUEST_ENVELOPE_BYTES: usize = 18;
 /// Maximum number of concurrent reads of ranges with many keys. Each read uses a blocking thread and up to
-/// [`limits::ETCD_REPLY_BYTES_MAX`]. Further reads wait.
+/// [`USUAL_REPLY_BYTES_MAX`]. Further reads wait.
 const ETCD_SCANS_MAX: usize = 4;
+/// A read with a larger reply begins again, when no other such read runs.
+const USUAL_REPLY_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of concurrent hashes over the whole history. A second one would only be slower.
 const ETCD_HASHES_MAX: usize = 1;
 
@@ -35,6 +37,8 @@ pub struct Keyspace {
     headers: Headers,
     scans: Arc<Semaphore>,
     hashes: Arc<Semaphore>,
+    large_reads: Arc<Semaphore>,
+    reply_bytes_max: usize,
 }
 
 /// How much a read touches. This decides where the read runs, and how many others may run at the same time.
@@ -44,6 +48,8 @@ pub enum Reach {
     Few,
     /// Any number of keys, read on a thread that may block, with few such reads at once.
     Many,
+    /// Keys whose reply takes much of the memory, so that one such read runs at a time.
+    Large,
     /// All revisions of all keys, which takes seconds. These reads have their own queue, so that they do not delay
     /// ranges.
     History,
@@ -56,10 +62,11 @@ impl Reach {
 }
 
 impl Keyspace {
-    pub fn new(replica: Arc<dyn Replica>, relay: Arc<Relay>, headers: Headers) -> Self {
+    /// `budget_bytes` is the size of the [budget](crate::budget), which a reply must fit.
+    pub fn new(replica: Arc<dyn Replica>, relay: Arc<Relay>, headers: Headers, budget_bytes: usize) -> Self {
         let turns = |most| Arc::new(Semaphore::new(most));
         let (scans, hashes) = (turns(ETCD_SCANS_MAX), turns(ETCD_HASHES_MAX));
-        Keyspace { replica, relay, headers, scans, hashes }
+        Keyspace { replica, relay, headers, scans, hashes, large_reads: turns(1), reply_bytes_max: budget_bytes / 3 }
     }
 
     pub fn alarms(&self) -> Vec<roost_raft::system::Alarm> {
@@ -73,7 +80,7 @@ impl Keyspace {
     pub async fn range(&self, call: &Call, request: api::RangeRequest) -> Result<api::RangeResponse, Status> {
         validate::range(&request)?;
         let (barrier, reach) = (!request.serializable, Reach::of_many(!request.range_end.is_empty()));
-        let mut response = self.read(call, barrier, reach, move |read| keyspace::range(read, &request)).await?;
+        let mut response = self.read_rows(call, barrier, reach, request, keyspace::range_up_to).await?;
         self.complete(&mut response.header);
         Ok(response)
     }
@@ -105,7 +112,7 @@ impl Keyspace {
         let mut response: api::TxnResponse = match keyspace::reads_only(&request) {
             true => {
                 let (barrier, reach) = (!all_serializable(&request), Reach::of_many(reads_many(&request)));
-                self.read(call, barrier, reach, move |read| keyspace::read_txn(read, &request)).await?
+                self.read_rows(call, barrier, reach, request, keyspace::read_txn_up_to).await?
             }
             false => self.write(call, KeyspaceCommand::Txn, &request).await?,
         };
@@ -145,6 +152,26 @@ impl Keyspace {
         Ok(self.headers.stamp(revisions.current))
     }
 
+    /// Reads a reply whose size is not known before, and so is in no budget while it grows.
+    async fn read_rows<R: Send + 'static, T: Send + 'static>(
+        &self,
+        call: &Call,
+        barrier: bool,
+        reach: Reach,
+        request: R,
+        query: fn(&dyn Read, &R, usize) -> Result<T, QueryError>,
+    ) -> Result<T, Status> {
+        let usual = self.read(call, barrier, reach, move |read| match query(read, &request, USUAL_REPLY_BYTES_MAX) {
+            Err(QueryError::Refused(keyspace::KeyspaceError::TooManyKeys)) => Ok(Err(request)),
+            reply => reply.map(Ok),
+        });
+        let most = self.reply_bytes_max;
+        match usual.await? {
+            Ok(reply) => Ok(reply),
+            Err(request) => self.read(call, false, Reach::Large, move |read| query(read, &request, most)).await,
+        }
+    }
+
     /// Reads one view. If `barrier` is set, the view shows everything that was acknowledged before. A read that may
     /// touch many keys does not run on the threads that serve calls.
     pub async fn read<T, Q>(&self, call: &Call, barrier: bool, reach: Reach, query: Q) -> Result<T, Status>
@@ -159,6 +186,7 @@ impl Keyspace {
         let turns = match reach {
             Reach::Few => None,
             Reach::Many => Some(&self.scans),
+            Reach::Large => Some(&self.large_reads),
             Reach::History => Some(&self.hashes),
         };
         let Some(turns) = turns else {

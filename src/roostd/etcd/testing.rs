@@ -25,5 +25,5 @@ pub fn keyspace() -> (Keyspace, Arc<Relay>) {
     clock.settled_for(1);
     replica.lead(1);
     tokio::spawn(roost_core::cluster::leader::run(proposer, vec![lessor]));
-    (Keyspace::new(replica.clone(), relay.clone(), Headers::new(replica)), relay)
+    (Keyspace::new(replica.clone(), relay.clone(), Headers::new(replica), usize::MAX), relay)
 }

@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::Request;
 use axum::routing::any;
+use axum::{Extension, Router};
 use roost_console::{Console, PATH};
 use tonic::body::Body;
 
 use super::ingress::Denials;
-use super::management::Ends;
 use super::node::Node;
 use crate::gateway::management::Internal;
 
-/// The router must be served with [`Ends`].
 pub(super) fn router(node: &Node, internal: Internal) -> Router {
     let (config, denials) = (node.services.config.get(), Denials::new(&node.services.metrics, "http"));
     let console = Arc::new(Console::new(roost_console::Node {
@@ -24,7 +22,7 @@ pub(super) fn router(node: &Node, internal: Internal) -> Router {
         is_open_on_loopback: !config.internal_needs_secret(),
         denied: Box::new(move |user, source, path, refusal| denials.record_status(user, source, path, refusal)),
     }));
-    let answer = any(async move |ConnectInfo(Ends(connection)), request: Request| {
+    let answer = any(async move |Extension(connection), request: Request| {
         console.answer(request.map(Body::new), connection).await
     });
     let paths = [PATH.to_owned(), format!("{PATH}/"), format!("{PATH}/{{*rest}}")];

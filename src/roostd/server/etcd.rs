@@ -164,8 +164,9 @@ impl EtcdServices {
     fn new(services: &Services, guard: Guard, host: Arc<dyn OperatedNode>) -> Self {
         let Services { replica, relay, peers, .. } = services;
         let headers = Headers::new(replica.clone());
-        let hub = Hub::new(replica.clone());
-        let keyspace = Keyspace::new(replica.clone(), relay.clone(), headers.clone());
+        let budget_bytes = crate::budget::bytes_for_callers(&services.config.get());
+        let hub = Hub::new(replica.clone(), budget_bytes);
+        let keyspace = Keyspace::new(replica.clone(), relay.clone(), headers.clone(), budget_bytes);
         let locks = LockQueue::new(keyspace.clone(), hub.clone());
         let operator = Operator::new(replica.clone(), peers.clone());
         EtcdServices {

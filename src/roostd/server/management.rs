@@ -2,33 +2,20 @@
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::connect_info::Connected;
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::any;
-use axum::serve::IncomingStream;
+use axum::{Extension, Router};
 use http::StatusCode;
 use http::request::Parts;
 use roost_core::rpc::Proof;
 use roost_core::services::Services;
 use tonic::Code;
-use tonic::transport::server::{Connected as _, TcpConnectInfo};
+use tonic::transport::server::TcpConnectInfo;
 
 use super::admission::{ManagementGuard, OperatorLayer};
-use super::listener::AxumListener;
 use super::node::Node;
 use crate::gateway::management::{self, Caller, Internal};
-
-/// The two ends of a connection to the HTTP listener.
-#[derive(Clone)]
-pub(super) struct Ends(pub(super) TcpConnectInfo);
-
-impl Connected<IncomingStream<'_, AxumListener>> for Ends {
-    fn connect_info(stream: IncomingStream<'_, AxumListener>) -> Self {
-        Ends(stream.io().connect_info())
-    }
-}
 
 struct Shared {
     services: Arc<Services>,
@@ -37,7 +24,6 @@ struct Shared {
     internal: Internal,
 }
 
-/// The router must be served with [`Ends`].
 pub(super) fn router(node: &Node, internal: Internal) -> Router {
     let shared = Shared {
         services: node.services.clone(),
@@ -49,8 +35,11 @@ pub(super) fn router(node: &Node, internal: Internal) -> Router {
     paths.iter().fold(Router::new(), |router, path| router.route(path, any(answer))).with_state(Arc::new(shared))
 }
 
-async fn answer(State(shared): State<Arc<Shared>>, ConnectInfo(ends): ConnectInfo<Ends>, request: Request) -> Response {
-    let Ends(connection) = ends;
+async fn answer(
+    State(shared): State<Arc<Shared>>,
+    Extension(connection): Extension<TcpConnectInfo>,
+    request: Request,
+) -> Response {
     let (parts, body) = request.into_parts();
     match shared.admit(&parts, connection).await {
         Ok(caller) => management::serve(&shared.services, caller, Request::from_parts(parts, body)).await,

@@ -40,39 +40,35 @@ mod watchdog;
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use futures::TryStreamExt;
 use roost_core::config::Listen;
 use roost_core::process::metrics::Metrics;
+use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::{self, Shutdown};
 use roost_core::process::supervisor;
 use roost_core::rpc::{ForwardedCallLayer, Middleware};
 use roost_core::tls::Links;
-use roost_raft::network::{AppendService, demux};
+use roost_raft::network::AppendService;
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::Routes;
-use tonic::transport::Server;
 
 use ingress::{IngressLayer, JsonGateway, JsonLayer, PeerGateLayer, PeerTimingLayer, Side};
-use listener::TrafficCounters;
+use listener::{PeerLayer, Port, TrafficCounters};
 
 pub use etcd::EtcdSettings;
-pub use listener::{Connection, Listener};
+pub use listener::Listener;
 pub use node::Node;
 pub use process::{main, main_with};
 pub use roost_streamingcoord::Extensions;
 
 use std::time::Duration;
 
+use crate::budget::Budget;
 use crate::gateway::management::Internal;
 use crate::limits;
 
-/// Maximum number of concurrent calls on one connection. HTTP/2 recommends at least 100, and load generators open few
-/// connections.
-const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
-/// Maximum length of a frame from a client. Large inserts come in few pieces, each of which costs a system call.
-const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// How long a stopping node tries to transfer its leadership.
 const TRANSFER_WAIT: Duration = Duration::from_secs(2);
 
@@ -99,12 +95,12 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    pub async fn bind(listen: &Listen) -> Result<Self, Error> {
+    pub async fn bind(listen: &Listen, budget: &Arc<Budget>) -> Result<Self, Error> {
         Ok(Listeners {
-            client: bind("client", listen.client).await?,
-            internal: bind("internal", listen.internal).await?,
-            peer: bind("peer", listen.peer).await?,
-            http: bind("http", listen.http).await?,
+            client: bind(Port::Client, listen.client, budget).await?,
+            internal: bind(Port::Internal, listen.internal, budget).await?,
+            peer: bind(Port::Peer, listen.peer, budget).await?,
+            http: bind(Port::Http, listen.http, budget).await?,
         })
     }
 
@@ -118,6 +114,8 @@ impl Listeners {
     }
 
     fn counted(self, metrics: &Metrics) -> Self {
+        let budget = self.client.budget.clone();
+        metrics.register(|registry| on_scrape(registry, move || budget.series()));
         let counters = |name| TrafficCounters { received: metrics.received(name), sent: metrics.sent(name) };
         Listeners {
             client: self.client.counted(counters("client")),
@@ -128,8 +126,8 @@ impl Listeners {
     }
 }
 
-async fn bind(key: &'static str, address: SocketAddr) -> Result<Listener, Error> {
-    Listener::bind(address).await.map_err(|source| Error::Bind { key, address, source })
+async fn bind(port: Port, address: SocketAddr, budget: &Arc<Budget>) -> Result<Listener, Error> {
+    Listener::bind(port, address, budget).await.map_err(|source| Error::Bind { key: port.name(), address, source })
 }
 
 /// Raft's services on the peer listener.
@@ -138,7 +136,7 @@ pub struct RaftServices {
     pub appends: AppendService,
 }
 
-/// Serves until `shutdown` is requested or the replica fails. The peer listener runs on `raft_runtime`, separate from
+/// Serves until `shutdown` is requested or the replica fails. Peers are served on `raft_runtime`, separate from
 /// client load.
 pub async fn run(
     node: Node,
@@ -160,36 +158,23 @@ pub async fn run(
     let json =
         node.etcd.api.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
     let client = JsonLayer(json).around(ingress(Side::Client).around(client.prepare()));
-    let serving = builder().max_frame_size(FRAME_BYTES_MAX).accept_http1(true);
-    let connections = listeners.client.with_lobby(node.ingress.lobby(Side::Client).clone()).incoming();
-    let connections = connections.map_ok(Connection::named_by_url).map_ok(Connection::gathering);
-    let client = tokio::spawn(serving.serve_with_incoming_shutdown(client, connections, stopped(&calls_stop)));
+    let client = tokio::spawn(listeners.client.serve(client, stopped(&calls_stop)));
 
     let internal = ingress(Side::Internal).around(services::internal(&node, health)?.prepare());
     let in_process = Internal::new(internal.clone());
     let for_operators = management::router(&node, in_process.clone()).merge(console::router(&node, in_process));
     let internal = node.internal_secret.clone().around(node.addressee.clone().around(internal));
     let internal = node.operators.clone().around(internal);
-    let connections = listeners.internal.with_lobby(node.ingress.lobby(Side::Internal).clone()).incoming();
-    let connections = connections.map_ok(Connection::gathering);
-    let internal = tokio::spawn(builder().serve_with_incoming_shutdown(internal, connections, stopped(&calls_stop)));
+    let internal = tokio::spawn(listeners.internal.serve(internal, stopped(&calls_stop)));
 
     let peer = PeerGateLayer(node.ingress.clone()).around(services::peer(&node, raft.calls).prepare());
     let peer = PeerTimingLayer(node.ingress.clone()).around(peer);
     let peer = ForwardedCallLayer::new(replica.clone(), Handle::current()).around(peer);
-    let peer = node.peer_secret.clone().around(peer);
-    let serving = builder()
-        .http2_keepalive_interval(Some(limits::PEER_KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(limits::PEER_KEEPALIVE_TIMEOUT));
-    let connections = listeners.peer.incoming().inspect_ok(Connection::break_when_dead);
-    // When the peers must stop, this stream is dropped, and with it the service that appends entries.
-    let calls = demux(connections, raft.appends);
-    let peer = raft_runtime.spawn(serving.serve_with_incoming_shutdown(peer, calls, stopped(&peers_stop)));
+    let peer = node.peer_secret.clone().around(PeerLayer.around(peer));
+    let peer = tokio::spawn(listeners.peer.for_raft(raft_runtime, raft.appends).serve(peer, stopped(&peers_stop)));
 
     let router = http::router(node.services.health.clone(), node.services.metrics.clone()).merge(for_operators);
-    let router = router.into_make_service_with_connect_info::<management::Ends>();
-    let probes = axum::serve(listeners.http.for_axum(), router).with_graceful_shutdown(stopped(&peers_stop));
-    let http = tokio::spawn(probes.into_future());
+    let http = tokio::spawn(listeners.http.serve(Routes::from(router).prepare(), stopped(&peers_stop)));
     let tasks = tokio::spawn(migration::run_tasks(&node));
 
     let outcome = tokio::select! {
@@ -220,15 +205,6 @@ async fn stop_requested(shutdown: &Shutdown) {
     let reason = shutdown.requested().await;
     tracing::info!(reason, "shutting down");
     roost_core::process::telemetry::stopping();
-}
-
-/// Returns a server with the settings that all gRPC listeners share.
-fn builder() -> Server {
-    Server::builder()
-        .http2_keepalive_interval(Some(limits::KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(limits::KEEPALIVE_TIMEOUT))
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_max_header_list_size(limits::HEADER_BYTES_MAX)
 }
 
 fn stopped(shutdown: &Shutdown) -> impl Future<Output = ()> + Send + 'static {

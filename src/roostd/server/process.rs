@@ -33,6 +33,7 @@ use super::ingress::MethodsError;
 use super::startup::{Startup, raft_services};
 use super::watchdog::{RAFT_THREADS, SERVER_THREADS, Watchdog};
 use super::{EtcdSettings, Extensions, Listeners, Node, config_command, healing};
+use crate::budget::Budget;
 use crate::settings::{Base, SettingsUpdater, at_start, check_log, one_line};
 
 /// Exit code for a configuration that cannot be used.
@@ -206,7 +207,7 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let (_trigger, shutdown) = shutdown::on_signals().map_err(Error::Signals)?;
     let tls = Links::load(&config.tls)?;
     tokio::spawn(tls.clone().follow());
-    let listeners = Listeners::bind(&config.listen).await?.secured(&tls);
+    let listeners = Listeners::bind(&config.listen, &Budget::of(config)).await?.secured(&tls);
     let (_claimed, boot) = claim_data_dir(config).map_err(Error::Boot)?;
     let keyring = Keyring::of(config);
     tokio::spawn(keyring.clone().follow());

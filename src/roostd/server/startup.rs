@@ -9,18 +9,19 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
-use futures::{FutureExt, TryStreamExt};
+use futures::FutureExt;
 use parking_lot::Mutex;
 use roost_core::config::{Config, Listen};
 use roost_core::process::shutdown::Shutdown;
 use roost_core::process::supervisor;
+use roost_core::rpc::{ClusterSecretLayer, Middleware};
 use roost_core::state::Roost;
 use roost_core::tls::Links;
 use roost_raft::Host;
 use roost_raft::error::StartError;
 use roost_raft::host::HostConfig;
 use roost_raft::join::{Disk, Newcomer, Profile};
-use roost_raft::network::{AppendService, Dial, demux};
+use roost_raft::network::{AppendService, Dial, Secret};
 use roost_raft::types::Member;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -29,7 +30,7 @@ use tonic::Status;
 use tonic::service::Routes;
 
 use super::process::{Error, member};
-use super::{Connection, Listener, Listeners, RaftServices, bind, builder};
+use super::{Listener, Listeners, PeerLayer, Port, RaftServices, bind};
 
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -58,9 +59,7 @@ impl Startup {
         let not_ready = async move || (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", shown.lock()));
         let router = Router::new().route("/livez", get(async || "OK")).fallback(not_ready);
         let (probes, dropped) = oneshot::channel();
-        tokio::spawn(
-            axum::serve(http.clone().for_axum(), router).with_graceful_shutdown(dropped.map(drop)).into_future(),
-        );
+        tokio::spawn(http.clone().serve(Routes::from(router).prepare(), dropped.map(drop)));
         Startup { reason, for_callers, http, peer, peer_server: None, shutdown, started: Once::new(), _probes: probes }
     }
 
@@ -71,7 +70,10 @@ impl Startup {
         }
         let (client, internal) = match self.for_callers.take() {
             Some(open) => open,
-            None => (bind("client", listen.client).await?, bind("internal", listen.internal).await?),
+            None => {
+                let budget = &self.peer.budget;
+                (bind(Port::Client, listen.client, budget).await?, bind(Port::Internal, listen.internal, budget).await?)
+            }
         };
         self.report_started();
         Ok(Listeners { client, internal, peer: self.peer, http: self.http }.secured(tls))
@@ -91,10 +93,11 @@ impl Startup {
         if let Some(profile) = settings.profile.clone().filter(|_| config.joins()) {
             settings.node_id = self.find_id(&settings, profile, dial.clone()).await?;
         }
+        let secret = settings.shared_secret.clone();
         let host = Host::start_with(settings, dial, Roost).await?;
         // The state includes settings that the components start with.
         if host.is_joining().map_err(StartError::Io)? {
-            self.serve_peers(raft_services(&host), host.runtime());
+            self.serve_peers(raft_services(&host), host.runtime(), secret);
             self.beside(&host, host.catch_up(|why| self.waits(why))).await?;
         }
         Ok(host)
@@ -122,7 +125,8 @@ impl Startup {
         let newcomer = newcomer.map_err(StartError::Io)?;
         // The leader may still send entries for the node that was here.
         let appends: AppendService = Arc::new(|_| Box::pin(async {}));
-        self.serve_peers(RaftServices { calls: Routes::new(newcomer.service()), appends }, &Handle::current());
+        let raft = RaftServices { calls: Routes::new(newcomer.service()), appends };
+        self.serve_peers(raft, &Handle::current(), settings.shared_secret.clone());
         let joined = self.unless_stopped(newcomer.join(|why| self.waits(why))).await?;
         self.peer_server = None;
         Ok(joined.map_err(StartError::Io)?)
@@ -168,15 +172,15 @@ impl Startup {
         }
     }
 
-    fn serve_peers(&mut self, raft: RaftServices, runtime: &Handle) {
+    fn serve_peers(&mut self, raft: RaftServices, runtime: &Handle, secret: Secret) {
         // To all other calls this node is as good as down.
         let absent = async || {
             Status::unavailable("the node there is new, and has not joined yet").into_http::<axum::body::Body>()
         };
         let routes = Routes::from(raft.calls.into_axum_router().fallback(absent));
-        let calls = demux(self.peer.clone().incoming().inspect_ok(Connection::break_when_dead), raft.appends);
+        let calls = ClusterSecretLayer::sharing(Some(secret)).around(PeerLayer.around(routes.prepare()));
         let (server, dropped) = oneshot::channel();
-        runtime.spawn(builder().add_routes(routes).serve_with_incoming_shutdown(calls, dropped.map(drop)));
+        tokio::spawn(self.peer.clone().for_raft(runtime, raft.appends).serve(calls, dropped.map(drop)));
         self.peer_server = Some(server);
     }
 }

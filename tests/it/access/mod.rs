@@ -3,6 +3,8 @@
 mod audit;
 mod budgets;
 mod exemptions;
+#[cfg(target_os = "linux")]
+mod memory;
 mod operators;
 mod secrets;
 
@@ -47,8 +49,12 @@ async fn ready(cluster: &Cluster) {
 
 /// Starts a cluster, and a proxy that accepts every caller with any password.
 async fn start_with_proxy(size: u64) -> Cluster {
+    start_with_proxy_and(size, Settings::new()).await
+}
+
+async fn start_with_proxy_and(size: u64, mut settings: Settings) -> Cluster {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut settings = secured();
+    settings.extend(secured());
     settings.push(("ROOST_MILVUS_PROXY_ADDRESSES", format!("[\"{}\"]", listener.local_addr().unwrap())));
     let proxy = tower::service_fn(|request: http::Request<Body>| async move {
         let status = if request.headers().contains_key("authorization") { "0" } else { "16" };

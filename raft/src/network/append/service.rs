@@ -49,10 +49,14 @@ pub fn append_service<M: Machine>(host: Arc<HostCore<M>>) -> AppendService {
     })
 }
 
-async fn serve<M: Machine>(host: Arc<HostCore<M>>, arrival: Accepted) -> io::Result<()> {
+async fn serve<M: Machine>(host: Arc<HostCore<M>>, mut arrival: Accepted) -> io::Result<()> {
+    let on_admission = arrival.on_admission.take();
     let mut frames = arrival.frames(GREETING_BYTES_MAX);
     let greeted = be_greeted(&mut frames, |claims| admit(&host, claims, true).map(|_| ()));
     if tokio::time::timeout(GREETING_TIMEOUT, greeted).await?? {
+        if let Some(notify) = on_admission {
+            notify();
+        }
         answer(frames, |request| append(host.clone(), request)).await?;
     }
     Ok(())

@@ -32,6 +32,8 @@ use crate::limits;
 const WATCH_QUEUE_CHANGES_MAX: usize = 4096;
 /// Maximum number of bytes queued for one stream. It exceeds the largest request, so a single change always fits.
 const WATCH_QUEUE_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of bytes queued for all streams of a node. A shared change counts once for each stream.
+const WATCH_QUEUES_BYTES_MAX: usize = 256 << 20;
 /// Bytes of history read at once for watchers that catch up. A revision is never split, so a piece may be larger.
 const WATCH_HISTORY_BYTES: usize = 512 << 10;
 /// Maximum number of concurrent reads of history on one node. Further reads wait.
@@ -66,6 +68,7 @@ pub struct Hub {
 pub(super) struct Bounds {
     pub queue_changes: usize,
     pub queue_bytes: usize,
+    pub all_queues_bytes: usize,
     pub history_bytes: usize,
     pub progress_interval: Duration,
 }
@@ -75,6 +78,7 @@ impl Default for Bounds {
         Bounds {
             queue_changes: WATCH_QUEUE_CHANGES_MAX,
             queue_bytes: WATCH_QUEUE_BYTES_MAX,
+            all_queues_bytes: WATCH_QUEUES_BYTES_MAX,
             history_bytes: WATCH_HISTORY_BYTES,
             progress_interval: WATCH_PROGRESS_INTERVAL,
         }
@@ -97,9 +101,10 @@ pub struct Registration {
 }
 
 impl Hub {
-    /// Creates a hub, which passes nothing on before [`Hub::run`].
-    pub fn new(replica: Arc<dyn Replica>) -> Arc<Self> {
-        Self::bounded(replica, Bounds::default())
+    /// Creates a hub, which passes nothing on before [`Hub::run`]. Its queues are sized by the [budget](crate::budget).
+    pub fn new(replica: Arc<dyn Replica>, budget_bytes: usize) -> Arc<Self> {
+        let all_queues_bytes = WATCH_QUEUES_BYTES_MAX.min(budget_bytes / 8);
+        Self::bounded(replica, Bounds { all_queues_bytes, ..Bounds::default() })
     }
 
     pub(super) fn bounded(replica: Arc<dyn Replica>, bounds: Bounds) -> Arc<Self> {

@@ -11,8 +11,6 @@ use tokio::sync::Notify;
 use super::change::Change;
 use super::hub::Bounds;
 
-/// Maximum number of bytes queued for all streams of a node. A shared change counts once for each stream.
-const WATCH_QUEUES_BYTES_MAX: usize = 256 << 20;
 /// Queued bytes that a stream takes at once. This limits the encoded data held for a client that does not read.
 const WATCH_TURN_BYTES: usize = 256 << 10;
 
@@ -82,7 +80,7 @@ impl WatchQueue {
         let fits = queue.lost.is_none()
             && queue.items.len() < self.bounds.queue_changes
             && queue.bytes + bytes <= self.bounds.queue_bytes
-            && self.queued.load(Ordering::Relaxed) + bytes <= WATCH_QUEUES_BYTES_MAX;
+            && self.queued.load(Ordering::Relaxed) + bytes <= self.bounds.all_queues_bytes;
         let idle = queue.items.is_empty() && queue.lost.is_none();
         if fits {
             queue.bytes += bytes;

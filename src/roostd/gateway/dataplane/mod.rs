@@ -12,4 +12,4 @@ pub const NO_PROXY: &str = "is answered by Milvus' proxies, and this node reache
                             or say in milvus.proxy_addresses where clients reach it";
 
 pub use proxies::{Proxies, ProxyAddresses};
-pub use relay::{DataPlane, ForwardedRequest, Protocol, RELAYED};
+pub use relay::{DataPlane, ForwardedRequest, Protocol, RELAYED, announced_length};

@@ -21,13 +21,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 
 use super::proxies::{Answers, Busy, Proxies};
+use crate::budget::{Account, Charge};
 use crate::limits;
 
 /// How long a proxy may take to connect, or to answer a probe, before another proxy is tried.
 pub(super) const PROXY_CONNECT_WAIT: Duration = Duration::from_secs(2);
-/// Maximum number of bytes buffered for requests that read rows, and again for those that write. Further requests fail
-/// with code 8.
-const ROWS_BYTES_IN_FLIGHT_MAX: usize = 512 << 20;
 /// Maximum number of calls through this node that proxies have not fully answered.
 const ROWS_CALLS_MAX: usize = 4096;
 /// The same limit for the REST API, where each call needs a connection, and thus a file descriptor, of its own.
@@ -37,6 +35,8 @@ const ROWS_BULK_CALLS_MAX: usize = 512;
 /// How many bytes a proxy may send before the client has read them: for one answer, and for all together.
 const ROWS_WINDOW_BYTES: u32 = 256 << 10;
 const ROWS_CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+/// What hyper holds of a request that is passed on while it arrives: its buffer, and a piece that waits for it.
+const STREAMED_BYTES: usize = 768 << 10;
 /// Connections to each proxy for large requests. On one connection they would share a window, and delay searches.
 const BULK_CONNECTIONS: usize = 4;
 const BULK_BYTES_MIN: usize = 1 << 20;
@@ -93,9 +93,6 @@ pub struct DataPlane {
     calls_places: Arc<Semaphore>,
     bulk_places: Arc<Semaphore>,
     rest_places: Arc<Semaphore>,
-    /// Budgets for the buffered bytes of read requests and of all others. Large inserts must not block searches.
-    reads: Semaphore,
-    writes: Semaphore,
 }
 
 impl DataPlane {
@@ -110,18 +107,11 @@ impl DataPlane {
             calls_places: places(ROWS_CALLS_MAX),
             bulk_places: places(ROWS_BULK_CALLS_MAX),
             rest_places: places(ROWS_REST_CALLS_MAX),
-            reads: Semaphore::new(ROWS_BYTES_IN_FLIGHT_MAX),
-            writes: Semaphore::new(ROWS_BYTES_IN_FLIGHT_MAX),
         })
     }
 
     pub fn proxies(&self) -> &Arc<Proxies> {
         &self.proxies
-    }
-
-    /// Returns the budget that counts the bytes of a request while it is read.
-    pub fn budget(&self, repeatable: bool) -> &Semaphore {
-        if repeatable { &self.reads } else { &self.writes }
     }
 
     /// Passes a request on to a proxy.
@@ -139,6 +129,11 @@ impl DataPlane {
         };
         let crowded = |_| Rejection::RateLimited { detail: "too many calls about rows are in progress".into() };
         let place = places.clone().try_acquire_owned().map_err(crowded)?;
+        let account = Account::of(&parts.extensions);
+        let sending = Charge::new(account, 0);
+        if !whole && !sending.try_set(STREAMED_BYTES) {
+            return Err(Rejection::RateLimited { detail: "too many bytes in progress on this node".into() });
+        }
         let headers = passed_on(protocol, &parts.headers);
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let (mut tried, mut failed) = (Vec::new(), None);
@@ -154,7 +149,7 @@ impl DataPlane {
                 (parts.method.clone(), uri, headers.clone());
             let (unsent, why) = tokio::select! {
                 answer = client.request(request) => match answer {
-                    Ok(response) => return Ok(answered(response, (busy, place))),
+                    Ok(response) => return Ok(answered(response, protocol, Charge::new(account, 0), (busy, place))),
                     Err(error) => (error.is_connect(), causes(&error)),
                 },
                 () = busy.0.hung() => (false, "it does not answer any more".to_owned()),
@@ -192,7 +187,9 @@ pub(super) fn grpc_client(tls: &Connector) -> Client {
 }
 
 fn rest_client(tls: &Connector, port: Option<u16>) -> Client {
-    builder().build(tls.for_http1().service(PROXY_CONNECT_WAIT, move |address| open_rest_socket(address, port)))
+    builder()
+        .http1_max_buf_size(ROWS_WINDOW_BYTES as usize)
+        .build(tls.for_http1().service(PROXY_CONNECT_WAIT, move |address| open_rest_socket(address, port)))
 }
 
 fn builder() -> legacy::Builder {
@@ -256,15 +253,33 @@ fn joined(begun: Bytes, rest: Body) -> Body {
     Body::new(StreamBody::new(futures::stream::iter([Ok(begun)]).chain(rest).map_ok(http_body::Frame::data)))
 }
 
-/// Keeps the proxy counted as busy until the last byte was sent.
-fn answered<B>(response: Response<B>, place: (Busy, OwnedSemaphorePermit)) -> Response<Body>
+/// Keeps the proxy counted as busy until the last byte was sent, and charges what it may send ahead of the caller.
+fn answered<B>(
+    response: Response<B>,
+    protocol: Protocol,
+    ahead: Charge,
+    place: (Busy, OwnedSemaphorePermit),
+) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<tonic::codegen::StdError>,
 {
     let (mut parts, body) = response.into_parts();
     OF_CONNECTIONS.iter().for_each(|name| drop(parts.headers.remove(name)));
+    let length = body.size_hint().upper();
+    let body = body.map_frame(move |frame| {
+        if let Some(begun) = frame.data_ref().filter(|_| ahead.bytes() == 0) {
+            let length = if protocol == Protocol::Grpc { announced_length(begun).map(u64::from) } else { length };
+            ahead.set(length.unwrap_or(u64::MAX).clamp(1, ROWS_WINDOW_BYTES.into()) as usize);
+        }
+        frame
+    });
     Response::from_parts(parts, held(Body::new(body), place))
+}
+
+/// Returns the length of the gRPC message that begins with these bytes. It follows the first one.
+pub fn announced_length(begun: &[u8]) -> Option<u32> {
+    begun.get(1..)?.first_chunk().copied().map(u32::from_be_bytes)
 }
 
 /// Joins an error with its sources, because hyper names the cause only there.

@@ -1,6 +1,6 @@
 //! Deals with callers that have not shown a password or the cluster's secret.
 //!
-//! - `lobby`: bounds what they hold
+//! - `lobby`: bounds their calls
 //! - `logins`: the addresses of Milvus' processes, which may call the coordinators without the secret
 //! - `management`: who may use the routes below `/management`
 //! - `operators`: the logins of operators
@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::ingress::Denials;
 
-pub use lobby::{Lobby, Ticket};
+pub use lobby::Lobby;
 pub use logins::{Logins, OpenCall};
 pub use management::ManagementGuard;
 pub use operators::{OperatorLayer, deduct_wait};

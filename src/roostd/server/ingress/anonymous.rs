@@ -1,20 +1,17 @@
-//! Calls that need no password: logins at the etcd API, health and reflection. They are small and use no budget of
+//! Calls that need no password: logins at the etcd API, health and reflection. They are small and take no place of
 //! other calls. While their requests arrive, they wait in a lobby.
-
-use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use roost_core::rpc::body::held;
 use roost_core::rpc::{HttpService, local, source};
-use tokio::sync::Semaphore;
 use tonic::body::Body;
-use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 
 use super::dispatch::{Ingress, Side, grpc_code, plain};
 use super::{etcd, inflate};
+use crate::budget::{Account, Group};
 use crate::etcd::error::{NO_LEADER, REQUEST_TOO_LARGE, TIMEOUT, TOO_MANY_REQUESTS};
 use crate::limits;
 
@@ -30,9 +27,8 @@ pub(super) async fn login(ingress: &Ingress, inner: impl HttpService, request: R
         return NO_LEADER.status().into_http();
     }
     let (source, is_password) = (source(&request), request.uri().path() == AUTHENTICATE);
-    let connection = request.extensions().get::<TcpConnectInfo>().cloned();
-    let own_budget = Arc::new(Semaphore::new(3 * LOGIN_BYTES_MAX));
-    let (parts, body) = match inflate::plain(request, LOGIN_BYTES_MAX, &own_budget) {
+    let account = Account::of(request.extensions()).clone();
+    let (parts, body) = match inflate::plain(request, LOGIN_BYTES_MAX, &ingress.budgets(Side::Client).inflating) {
         Ok(request) => request.into_parts(),
         Err(status) => return status.into_http(),
     };
@@ -42,7 +38,7 @@ pub(super) async fn login(ingress: &Ingress, inner: impl HttpService, request: R
     };
     match Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok) {
         None if is_password => {
-            ingress.recognize(Side::Client, connection.as_ref());
+            account.move_to(Group::Milvus);
             drop(etcd::record_login(ingress, source));
         }
         Some(wrong) if wrong.code() == Code::InvalidArgument => {
@@ -55,9 +51,8 @@ pub(super) async fn login(ingress: &Ingress, inner: impl HttpService, request: R
 
 /// Reads the body of a login, in gRPC or JSON.
 pub(super) async fn read_login(ingress: &Ingress, body: Body) -> Result<Bytes, Status> {
-    let mut ticket = ingress.logins_arriving.enter(None);
     let reading = tokio::time::timeout(limits::CALL_TIME_DEFAULT, copy(Limited::new(body, LOGIN_BYTES_MAX)));
-    let read = ticket.during(reading).await.ok_or_else(|| TOO_MANY_REQUESTS.status())?;
+    let read = ingress.logins_arriving.during(reading).await.ok_or_else(|| TOO_MANY_REQUESTS.status())?;
     read.map_err(|_| TIMEOUT.status())?
 }
 
@@ -83,8 +78,8 @@ pub(super) async fn other(ingress: &Ingress, inner: impl HttpService, request: R
         return Status::resource_exhausted("too many such streams are open on this node").into_http();
     };
     let small = request.map(|body| Body::new(Limited::new(body, limits::OTHER_CALL_BYTES_MAX)));
-    let mut ticket = ingress.others.enter(None);
-    let answer = match ticket.during(tokio::time::timeout(limits::CALL_TIME_DEFAULT, local(inner, small))).await {
+    let answer = match ingress.others.during(tokio::time::timeout(limits::CALL_TIME_DEFAULT, local(inner, small))).await
+    {
         Some(Ok(answer)) => answer.map(|body| held(ingress.lasting(body), room)),
         Some(Err(_)) => Status::deadline_exceeded("the request did not come in time").into_http(),
         None => Status::resource_exhausted("too many calls are in progress on this node").into_http(),

@@ -1,5 +1,5 @@
-//! What the calls in progress on one listener may use. Each listener has its own, so that clients cannot take the room
-//! that Milvus' processes need for timestamps and flushes.
+//! How many calls may be in progress on one listener. Each listener has its own places, so that clients cannot take
+//! those that Milvus' processes need for timestamps and flushes. Their bytes are in the [budget](crate::budget).
 
 use std::sync::Arc;
 
@@ -15,32 +15,25 @@ pub(super) const CALLS_IN_FLIGHT_MAX: usize = 8192;
 /// Maximum number of clients' calls of one route that are being executed. A handler holds rows, such as a schema, that
 /// no budget of bytes counts. The others wait with only their requests.
 pub(super) const EXECUTING_MAX: usize = 128;
+/// Each takes a thread, and a decoder of up to 16 MiB.
+const INFLATING_MAX: usize = 3;
 
 pub(super) struct ListenerBudgets {
     pub(super) calls: Semaphore,
     listings: Semaphore,
     /// For each route, so that changes that are held up delay no read.
     executing: [Semaphore; 4],
-    /// Bytes of requests, and of the replies of listings.
-    pub(super) bytes: Arc<Semaphore>,
-    /// Bytes of other large replies that are not sent yet.
-    pub(super) replies: Arc<Semaphore>,
-    /// Bytes of the lists of decoded requests.
-    pub(super) decoded: Arc<Semaphore>,
-    /// Bytes of compressed requests, once they are plain.
+    /// Turns to inflate a compressed request.
     pub(super) inflating: Arc<Semaphore>,
 }
 
 impl ListenerBudgets {
-    pub(super) fn new(inflating_bytes: usize) -> Self {
+    pub(super) fn new() -> Self {
         ListenerBudgets {
             calls: Semaphore::new(CALLS_IN_FLIGHT_MAX),
             listings: Semaphore::new(limits::LISTINGS_IN_PROGRESS_MAX),
             executing: std::array::from_fn(|_| Semaphore::new(EXECUTING_MAX)),
-            bytes: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
-            replies: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
-            decoded: Arc::new(Semaphore::new(limits::CALL_BYTES_IN_FLIGHT_MAX)),
-            inflating: Arc::new(Semaphore::new(inflating_bytes)),
+            inflating: Arc::new(Semaphore::new(INFLATING_MAX)),
         }
     }
 

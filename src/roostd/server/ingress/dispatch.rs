@@ -32,12 +32,12 @@ use super::methods::{Method, Methods, Route};
 use super::patience::Patience;
 use super::until_shutdown::UntilShutdown;
 use super::{anonymous, etcd, inflate, proxied, rest, unary, unserved};
+use crate::budget::{Account, Group};
 use crate::etcd::access::Guard as EtcdGuard;
 use crate::gateway::dataplane::{DataPlane, RELAYED};
 use crate::limits;
 use crate::monitor::calls::{Record, Recorder};
 use crate::server::admission::{Lobby, Logins};
-use crate::server::listener::ANONYMOUS_CONNECTIONS_MAX;
 
 /// Maximum number of streaming calls that are forwarded to the leader, e.g. of timestamps.
 const FORWARDED_STREAMS_MAX: usize = 1024;
@@ -55,20 +55,16 @@ pub struct Ingress {
     client_budgets: ListenerBudgets,
     internal_budgets: ListenerBudgets,
     /// Limits calls of services without a table of methods: health and reflection.
-    pub(super) others: Arc<Lobby>,
+    pub(super) others: Lobby,
     pub(super) other_streams: Arc<Semaphore>,
-    pub(super) logins_arriving: Arc<Lobby>,
-    pub(super) unverified: rest::Unverified,
-    /// The connections on which no call was authenticated yet.
-    client_lobby: Arc<Lobby>,
-    internal_lobby: Arc<Lobby>,
+    pub(super) logins_arriving: Lobby,
+    pub(super) unverified: Arc<Semaphore>,
     pub(super) audit: Audit,
     pub(super) user_denials: Denials,
     pub(super) etcd_denials: Denials,
     pub(super) streams: Arc<Semaphore>,
     pub(super) etcd_calls: Semaphore,
     pub(super) etcd_streams: Arc<Semaphore>,
-    pub(super) etcd_bytes: Arc<Semaphore>,
     pub(super) metrics: Arc<Metrics>,
     /// By the place of the method, from its first call on.
     series: Vec<OnceLock<MethodSeries>>,
@@ -119,21 +115,18 @@ impl Ingress {
             peers: peers.clone(),
             methods,
             requests: requests.clone(),
-            client_budgets: ListenerBudgets::new(inflate::BYTES_IN_FLIGHT_MAX),
-            internal_budgets: ListenerBudgets::new(limits::CALL_BYTES_IN_FLIGHT_MAX),
+            client_budgets: ListenerBudgets::new(),
+            internal_budgets: ListenerBudgets::new(),
             others: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
             other_streams: Arc::new(Semaphore::new(limits::HEALTH_WATCHES_MAX)),
             logins_arriving: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
-            unverified: rest::Unverified::default(),
-            client_lobby: Lobby::new(ANONYMOUS_CONNECTIONS_MAX),
-            internal_lobby: Lobby::new(ANONYMOUS_CONNECTIONS_MAX),
+            unverified: Arc::new(Semaphore::new(rest::UNVERIFIED_MAX)),
             audit: Audit::new()?,
             user_denials: Denials::new(metrics, "client"),
             etcd_denials: Denials::new(metrics, "client"),
             streams: Arc::new(Semaphore::new(FORWARDED_STREAMS_MAX)),
             etcd_calls: Semaphore::new(limits::ETCD_CALLS_MAX),
             etcd_streams: Arc::new(Semaphore::new(limits::ETCD_STREAMS_MAX)),
-            etcd_bytes: Arc::new(Semaphore::new(limits::ETCD_CALL_BYTES_IN_FLIGHT_MAX)),
             metrics: metrics.clone(),
             series: kinds.iter().map(|_| OnceLock::new()).collect(),
             recorder: Recorder::new(kinds, &config.get()),
@@ -148,19 +141,8 @@ impl Ingress {
         self.clients.health.as_deref()
     }
 
-    pub fn lobby(&self, side: Side) -> &Arc<Lobby> {
-        if side == Side::Client { &self.client_lobby } else { &self.internal_lobby }
-    }
-
     pub(super) fn budgets(&self, side: Side) -> &ListenerBudgets {
         if side == Side::Client { &self.client_budgets } else { &self.internal_budgets }
-    }
-
-    /// Notes that a call on this connection was authenticated, or need not be.
-    pub(super) fn recognize(&self, side: Side, connection: Option<&TcpConnectInfo>) {
-        if let Some(connection) = connection {
-            self.lobby(side).release(connection);
-        }
     }
 
     /// Returns `None` unless this listener serves the method.
@@ -228,12 +210,13 @@ impl Ingress {
         let open = (method.route == Route::Log).then(|| self.requests.begin());
         let call = Call { request: open.as_ref().map(|open| open.id), ..call };
         let stamped = Stamped { side, call, open, patience };
-        self.recognize(side, request.extensions().get());
+        let is_milvus = side == Side::Internal && request.extensions().get::<Operator>().is_none();
+        Account::of(request.extensions()).move_to(if is_milvus { Group::Milvus } else { Group::Clients });
         let request = self.inflated(side, request, method)?;
         let plane = self.clients.data_plane.as_deref().filter(|_| side == Side::Client && method.proxied);
         let plane = plane.filter(|plane| plane.proxies().answer(false) || plane.proxies().are_expected());
         // Rows pass to a proxy without being decoded.
-        let request = if plane.is_some() { request } else { self.bounded(side, request, method) };
+        let request = if plane.is_some() { request } else { self.bounded(request, method) };
         let mut response = match plane {
             Some(plane) => proxied::serve(plane, request, method, &stamped, &checks, &self.audit).await,
             None if method.client_streaming => {
@@ -267,9 +250,9 @@ impl Ingress {
     }
 
     /// Returns the request with a limit on the memory of its decoded messages.
-    pub(super) fn bounded(&self, side: Side, request: Request<Body>, method: Method) -> Request<Body> {
+    pub(super) fn bounded(&self, request: Request<Body>, method: Method) -> Request<Body> {
         match method.request {
-            Some(layout) => footprint::bounded(request, &self.methods.layouts, layout, &self.budgets(side).decoded),
+            Some(layout) => footprint::bounded(request, &self.methods.layouts, layout),
             None => request,
         }
     }

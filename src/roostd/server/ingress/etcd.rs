@@ -3,25 +3,27 @@
 //! call, and limits the number, bytes and time of calls.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
 use roost_core::admin::readiness::Health;
 use roost_core::cluster::call;
-use roost_core::rpc::body::{BodyError, HeldRoom, held, keep_up_to};
+use roost_core::rpc::body::held;
 use roost_core::rpc::{HttpService, Proof, local, source};
 use tonic::body::Body;
-use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 
 use super::anonymous::{self, LOGINS};
 use super::audit::{Audited, observed};
 use super::dispatch::{Ingress, Side, grpc_code};
-use super::metered::{Metered, Share};
+use super::metered::Metered;
 use super::methods::{EtcdCall, Method};
 use super::redirect::{QUORUM_WAIT, is_movable_etcd_call};
 use super::until_shutdown::UntilShutdown;
+use crate::budget::body::{BodyError, keep_up_to};
+use crate::budget::{Account, Charge, Group};
 use crate::etcd::access::{Admission, Guard};
 use crate::etcd::error::{NO_CONNECTION, NO_LEADER, NOT_FOR_MILVUS, Refusal, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use crate::limits;
@@ -53,7 +55,7 @@ pub(super) async fn guarded(
         return Ok(anonymous::login(ingress, inner, request).await);
     }
     let login = admit(ingress, guard, &mut request, method)?;
-    let request = ingress.bounded(Side::Client, ingress.inflated(Side::Client, request, method)?, method);
+    let request = ingress.bounded(ingress.inflated(Side::Client, request, method)?, method);
     if !method.audited {
         let response = serve(ingress, inner, request, method, kind).await;
         return Ok(match login.filter(|_| kind == EtcdCall::Stream) {
@@ -63,7 +65,7 @@ pub(super) async fn guarded(
     }
     let call = ingress.stamp(&request, method);
     let (parts, body) = request.into_parts();
-    let reading = keep_up_to(limits::ETCD_MESSAGE_BYTES_MAX, body, &ingress.etcd_bytes);
+    let reading = keep_up_to(limits::ETCD_MESSAGE_BYTES_MAX, body, Account::of(&parts.extensions));
     let kept = match tokio::time::timeout_at(call.deadline.into(), reading).await.map_err(|_| TIMEOUT.status())? {
         Ok(kept) => kept,
         Err(BodyError::NoRoom) => return Err(TOO_MANY_REQUESTS.status()),
@@ -87,7 +89,7 @@ fn admit(
         status
     };
     let admission = guard.admit(request.headers()).map_err(refuse)?;
-    ingress.recognize(Side::Client, request.extensions().get::<TcpConnectInfo>());
+    Account::of(request.extensions()).move_to(Group::Milvus);
     match admission {
         Admission::Token(Proof::Milvus) if !method.for_milvus => return Err(refuse(NOT_FOR_MILVUS)),
         Admission::Token(proof) => _ = request.extensions_mut().insert(proof),
@@ -160,12 +162,13 @@ async fn serve_here(
     let deadline = stamp.deadline;
     stamp.deadline = quorum_wait.map_or(deadline, |wait| deadline.min(Instant::now() + wait));
     request.extensions_mut().insert(stamp);
-    let (share, crowded) = (Share::of(&ingress.etcd_bytes), || TOO_MANY_REQUESTS.status());
+    let charge = Arc::new(Charge::new(Account::of(request.extensions()), 0));
+    let crowded = || TOO_MANY_REQUESTS.status();
     if matches!(kind, EtcdCall::Stream | EtcdCall::Transfer) {
         let Ok(permit) = ingress.etcd_streams.clone().try_acquire_owned() else {
             return crowded().into_http();
         };
-        let request = request.map(|body| Metered::stream(body, &share, crowded));
+        let request = request.map(|body| Metered::stream(body, &charge, crowded));
         let response = local(inner, request).await.map(|body| held(body, permit));
         let response = match health {
             Some(health) => response
@@ -177,7 +180,7 @@ async fn serve_here(
             _ => response,
         };
     }
-    let request = request.map(|body| Metered::call(body, &share, crowded));
+    let request = request.map(|body| Metered::call(body, &charge, crowded));
     let Ok(_permit) = ingress.etcd_calls.try_acquire() else {
         return crowded().into_http();
     };
@@ -188,10 +191,7 @@ async fn serve_here(
         return TIMEOUT.status().into_http();
     };
     replace_out_of_range(response.headers_mut());
-    match response.extensions_mut().remove::<HeldRoom>() {
-        Some(room) => response.map(|body| held(body, room)),
-        None => response,
-    }
+    response
 }
 
 /// Replaces the code of a message above the limit. tonic uses OUT_OF_RANGE, which in etcd's API concerns revisions.

@@ -1,5 +1,6 @@
 //! Inflates compressed requests where they enter the cluster, so that checks, handlers and proxies see plain
-//! messages. Clients send gzip, and Milvus' processes zstd. Replies are not compressed, which gRPC always allows.
+//! messages. Clients send gzip, and Milvus' processes zstd, snappy or s2. Replies are not compressed, which gRPC always
+//! allows.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -9,12 +10,13 @@ use http::{HeaderName, Request, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use roost_core::rpc::fields::FRAME_HEADER;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
-/// Maximum number of bytes, compressed and plain, of clients' messages that one node is inflating.
-pub(super) const BYTES_IN_FLIGHT_MAX: usize = 768 << 20;
+use super::s2::S2Reader;
+use crate::budget::{Account, Charge};
+
 /// Plain bytes that are produced between two looks at the limits.
 const STEP_BYTES: u64 = 64 << 10;
 /// A zstd message chooses the memory of its decoder. Milvus asks for 8 MiB at most.
@@ -26,23 +28,29 @@ const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 enum Encoding {
     Gzip,
     Zstd,
+    /// An extension of snappy, whose reader reads both.
+    S2,
 }
 
 /// Returns the request with plain messages of at most `most` bytes. Nothing is inflated before the body is read.
-pub(super) fn plain(mut request: Request<Body>, most: usize, budget: &Arc<Semaphore>) -> Result<Request<Body>, Status> {
+pub(super) fn plain(mut request: Request<Body>, most: usize, turns: &Arc<Semaphore>) -> Result<Request<Body>, Status> {
     let encoding = match request.headers().get(ENCODING).map(|name| name.as_bytes()) {
         None | Some(b"identity") => return Ok(request),
         Some(b"gzip") => Encoding::Gzip,
         Some(b"zstd") => Encoding::Zstd,
+        Some(b"snappy" | b"s2") => Encoding::S2,
         Some(other) => {
             let name = other.escape_ascii();
-            return Err(Status::unimplemented(format!("the compression {name} is not supported; use gzip or zstd")));
+            return Err(Status::unimplemented(format!(
+                "the compression {name} is not supported; use gzip, zstd, snappy or s2"
+            )));
         }
     };
     request.headers_mut().remove(ENCODING);
     request.headers_mut().remove(header::CONTENT_LENGTH);
+    let account = Account::of(request.extensions()).clone();
     Ok(request.map(|body| {
-        let messages = Messages { body, arrived: Bytes::new(), encoding, most, budget: budget.clone() };
+        let messages = Messages { body, arrived: Bytes::new(), encoding, most, account, turns: turns.clone() };
         Body::new(StreamBody::new(futures::stream::try_unfold(messages, Messages::next)))
     }))
 }
@@ -54,7 +62,8 @@ struct Messages {
     arrived: Bytes,
     encoding: Encoding,
     most: usize,
-    budget: Arc<Semaphore>,
+    account: Arc<Account>,
+    turns: Arc<Semaphore>,
 }
 
 impl Messages {
@@ -62,18 +71,24 @@ impl Messages {
         if !self.has_more().await? {
             return Ok(None);
         }
-        let mut room = Room { budget: self.budget.clone(), taken: None };
-        let mut header = self.read(FRAME_HEADER, &mut room).await?;
+        let charge = Charge::new(&self.account, 0);
+        let mut header = self.read(FRAME_HEADER, &charge).await?;
         let is_compressed = header.get_u8() != 0;
         let length = header.get_u32() as usize;
         if length > self.most {
             return Err(too_large(self.most));
         }
-        let message = self.read(length, &mut room).await?;
+        let message = self.read(length, &charge).await?;
         let encoding = is_compressed.then_some(self.encoding);
         let most = self.most;
-        let inflating = tokio::task::spawn_blocking(move || framed(&message, encoding, most, room));
-        let frame = inflating.await.map_err(|_| Status::cancelled("this node is shutting down"))??;
+        let stopping = || Status::cancelled("this node is shutting down");
+        let turn = self.turns.clone().acquire_owned().await.map_err(|_| stopping())?;
+        // The thread keeps its turn even if the caller is gone. The charge lasts until the reader has the frame.
+        let inflating = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            framed(&message, encoding, most, &charge).map(|frame| (frame, charge))
+        });
+        let (frame, _charge) = inflating.await.map_err(|_| stopping())??;
         Ok(Some((Frame::data(frame), self)))
     }
 
@@ -86,41 +101,27 @@ impl Messages {
         Ok(true)
     }
 
-    async fn read(&mut self, length: usize, room: &mut Room) -> Result<Bytes, Status> {
+    async fn read(&mut self, length: usize, charge: &Charge) -> Result<Bytes, Status> {
         let mut bytes = BytesMut::new();
         while bytes.len() < length {
             if !self.has_more().await? {
                 return Err(Status::invalid_argument("the request ends inside a message"));
             }
             let piece = self.arrived.split_to(self.arrived.len().min(length - bytes.len()));
-            room.take(piece.len())?;
+            grow(charge, piece.len())?;
             bytes.extend_from_slice(&piece);
         }
         Ok(bytes.freeze())
     }
 }
 
-/// One message's share of the budget.
-struct Room {
-    budget: Arc<Semaphore>,
-    taken: Option<OwnedSemaphorePermit>,
-}
-
-impl Room {
-    fn take(&mut self, bytes: usize) -> Result<(), Status> {
-        let more = self.budget.clone().try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
-        let more =
-            more.map_err(|_| Status::resource_exhausted("too many compressed bytes in progress on this node"))?;
-        match &mut self.taken {
-            Some(taken) => taken.merge(more),
-            None => self.taken = Some(more),
-        }
-        Ok(())
-    }
+fn grow(charge: &Charge, bytes: usize) -> Result<(), Status> {
+    let crowded = || Status::resource_exhausted("too many compressed bytes in progress on this node");
+    charge.try_set(charge.bytes() + bytes).then_some(()).ok_or_else(crowded)
 }
 
 /// Returns the plain message behind gRPC's header.
-fn framed(message: &[u8], encoding: Option<Encoding>, most: usize, mut room: Room) -> Result<Bytes, Status> {
+fn framed(message: &[u8], encoding: Option<Encoding>, most: usize, charge: &Charge) -> Result<Bytes, Status> {
     let damaged = |error: io::Error| Status::invalid_argument(format!("cannot inflate the request: {error}"));
     let mut reader = reader(message, encoding).map_err(damaged)?;
     let mut frame = vec![0; FRAME_HEADER];
@@ -132,7 +133,7 @@ fn framed(message: &[u8], encoding: Option<Encoding>, most: usize, mut room: Roo
         if frame.len() - FRAME_HEADER > most {
             return Err(too_large(most));
         }
-        room.take(read)?;
+        grow(charge, read)?;
     }
     let length = u32::try_from(frame.len() - FRAME_HEADER).map_err(|_| too_large(most))?;
     frame.splice(1..FRAME_HEADER, length.to_be_bytes());
@@ -144,6 +145,7 @@ fn reader(message: &[u8], encoding: Option<Encoding>) -> io::Result<Box<dyn Read
     Ok(match encoding.filter(|_| !message.is_empty()) {
         None => Box::new(message),
         Some(Encoding::Gzip) => Box::new(flate2::bufread::MultiGzDecoder::new(message)),
+        Some(Encoding::S2) => Box::new(S2Reader::new(message)?),
         Some(Encoding::Zstd) => {
             let mut decoder = zstd::Decoder::with_buffer(message)?;
             decoder.window_log_max(ZSTD_WINDOW_BITS_MAX)?;
@@ -164,6 +166,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::budget::{Budget, Group};
 
     fn frame(flag: u8, message: &[u8]) -> Vec<u8> {
         [&[flag][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat()
@@ -172,6 +175,13 @@ mod tests {
     fn compressed(name: &str, message: &[u8]) -> Vec<u8> {
         if name == "zstd" {
             return frame(1, &zstd::encode_all(message, 1).unwrap());
+        }
+        if name == "s2" {
+            let mut stream = Vec::new();
+            let mut writer = minlz::Writer::new(&mut stream);
+            writer.write_all(message).and_then(|()| writer.flush()).unwrap();
+            drop(writer);
+            return frame(1, &stream);
         }
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(message).unwrap();
@@ -183,11 +193,10 @@ mod tests {
         let pieces: Vec<_> =
             body.chunks(piece).map(|piece| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(piece)))).collect();
         let body = Body::new(StreamBody::new(futures::stream::iter(pieces)));
-        let request = Request::builder().header(ENCODING, name).body(body).unwrap();
-        let semaphore = Arc::new(Semaphore::new(budget));
-        let reading = plain(request, 100_000, &semaphore)?.into_body().collect();
+        let account = Budget::new(budget, u64::MAX).open(Group::Clients, None);
+        let request = Request::builder().header(ENCODING, name).extension(account).body(body).unwrap();
+        let reading = plain(request, 100_000, &Arc::new(Semaphore::new(1)))?.into_body().collect();
         let read = tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(reading);
-        assert_eq!(semaphore.available_permits(), budget, "the budget is given back");
         Ok(read?.to_bytes())
     }
 
@@ -195,7 +204,7 @@ mod tests {
         #[test]
         fn every_message_of_a_stream_arrives_plain(
             messages in prop::collection::vec((any::<bool>(), prop::collection::vec(0..4_u8, 0..300)), 0..5),
-            name in prop::sample::select(vec!["gzip", "zstd"]),
+            name in prop::sample::select(vec!["gzip", "zstd", "s2"]),
             piece in 1..400_usize,
         ) {
             let (mut sent, mut expected) = (Vec::new(), Vec::new());
@@ -209,12 +218,12 @@ mod tests {
 
     #[test]
     fn what_cannot_be_inflated_is_refused_with_its_cause() {
-        for name in ["gzip", "zstd"] {
+        for name in ["gzip", "zstd", "s2"] {
             let fits = compressed(name, &[7; 100_000]);
             assert_eq!(inflate(name, &fits, 64, 1 << 20).unwrap().len(), 100_005);
             for (body, budget, code, cause) in [
                 (compressed(name, &[7; 100_001]), 1 << 20, Code::ResourceExhausted, "larger than 100000"),
-                (fits.clone(), 50_000, Code::ResourceExhausted, "in progress"),
+                (fits.clone(), 250_000, Code::ResourceExhausted, "in progress"),
                 (fits[..fits.len() - 1].to_vec(), 1 << 20, Code::InvalidArgument, "ends inside"),
                 (frame(1, &fits[5..fits.len() - 3]), 1 << 20, Code::InvalidArgument, "cannot inflate"),
                 (frame(1, b"no such format"), 1 << 20, Code::InvalidArgument, "cannot inflate"),
@@ -223,7 +232,7 @@ mod tests {
                 assert!(refused.code() == code && refused.message().contains(cause), "{name}: {refused}");
             }
         }
-        let refused = inflate("snappy", &[], 1, 1).unwrap_err();
-        assert!(refused.code() == Code::Unimplemented && refused.message().contains("snappy"), "{refused}");
+        let refused = inflate("lz4", &[], 1, 1).unwrap_err();
+        assert!(refused.code() == Code::Unimplemented && refused.message().contains("lz4"), "{refused}");
     }
 }

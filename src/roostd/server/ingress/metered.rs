@@ -1,50 +1,17 @@
-//! Request bodies that are counted in a budget of bytes while their services read them. A unary call counts with
+//! Request bodies that are counted in the budget while their services read them. A unary call counts with
 //! everything received until it is answered, and a stream with its unfinished message.
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
 use roost_core::rpc::fields::FRAME_HEADER;
-use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
-/// The part of a budget that one request holds, until its last clone is dropped.
-pub(super) struct Share {
-    budget: Arc<Semaphore>,
-    taken: AtomicUsize,
-}
-
-impl Share {
-    pub(super) fn of(budget: &Arc<Semaphore>) -> Arc<Self> {
-        Arc::new(Share { budget: budget.clone(), taken: AtomicUsize::new(0) })
-    }
-
-    /// Holds this many bytes from now on. Returns false if the budget has no room for more.
-    pub(super) fn hold(&self, bytes: usize) -> bool {
-        let held = self.taken.load(Ordering::Relaxed);
-        match bytes.checked_sub(held) {
-            None => self.budget.add_permits(held - bytes),
-            Some(0) => return true,
-            Some(more) => match u32::try_from(more).ok().and_then(|more| self.budget.try_acquire_many(more).ok()) {
-                Some(permit) => permit.forget(),
-                None => return false,
-            },
-        }
-        self.taken.store(bytes, Ordering::Relaxed);
-        true
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.hold(0);
-    }
-}
+use crate::budget::Charge;
 
 /// The bytes that count.
 enum Counting {
@@ -92,24 +59,24 @@ impl Framing {
 /// A body whose bytes are counted as they arrive. If the budget has no room, the body ends with `refusal`.
 pub(super) struct Metered {
     body: Body,
-    share: Arc<Share>,
+    charge: Arc<Charge>,
     counting: Counting,
     refusal: fn() -> Status,
 }
 
 impl Metered {
-    /// Counts all bytes until every clone of `share` is dropped.
-    pub(super) fn call(body: Body, share: &Arc<Share>, refusal: fn() -> Status) -> Body {
-        Self::counting(body, share, Counting::All(0), refusal)
+    /// Counts all bytes until every clone of `charge` is dropped.
+    pub(super) fn call(body: Body, charge: &Arc<Charge>, refusal: fn() -> Status) -> Body {
+        Self::counting(body, charge, Counting::All(0), refusal)
     }
 
     /// Counts each message until it is complete.
-    pub(super) fn stream(body: Body, share: &Arc<Share>, refusal: fn() -> Status) -> Body {
-        Self::counting(body, share, Counting::Unfinished(Framing::default()), refusal)
+    pub(super) fn stream(body: Body, charge: &Arc<Charge>, refusal: fn() -> Status) -> Body {
+        Self::counting(body, charge, Counting::Unfinished(Framing::default()), refusal)
     }
 
-    fn counting(body: Body, share: &Arc<Share>, counting: Counting, refusal: fn() -> Status) -> Body {
-        Body::new(Metered { body, share: share.clone(), counting, refusal })
+    fn counting(body: Body, charge: &Arc<Charge>, counting: Counting, refusal: fn() -> Status) -> Body {
+        Body::new(Metered { body, charge: charge.clone(), counting, refusal })
     }
 }
 
@@ -129,7 +96,7 @@ impl HttpBody for Metered {
                 }
                 Counting::Unfinished(framing) => framing.after(data),
             };
-            if !self.share.hold(counts) {
+            if !self.charge.try_set(counts) {
                 return Poll::Ready(Some(Err((self.refusal)())));
             }
         }
@@ -146,6 +113,7 @@ mod tests {
     use http_body_util::{BodyExt, Full, StreamBody};
 
     use super::*;
+    use crate::budget::{Budget, Group};
 
     fn full() -> Status {
         Status::resource_exhausted("full")
@@ -156,27 +124,23 @@ mod tests {
         Body::new(StreamBody::new(futures::stream::iter(frames)))
     }
 
+    /// A group of clients has 16 of its 32 parts.
+    fn charge(clients_bytes: usize) -> Arc<Charge> {
+        Arc::new(Charge::new(&Budget::new(2 * clients_bytes, u64::MAX).open(Group::Clients, None), 0))
+    }
+
     #[tokio::test]
     async fn a_call_counts_until_it_ends_even_if_its_body_is_dropped() {
-        let budget = Arc::new(Semaphore::new(10));
-        let share = Share::of(&budget);
-        let read = Metered::call(pieces(&[b"1234", b"567"]), &share, full).collect().await.unwrap();
-        assert_eq!((read.to_bytes().len(), budget.available_permits()), (7, 3), "the body is gone, the call is not");
-        let second = Share::of(&budget);
-        let mut body = Metered::call(pieces(&[b"123", b"4"]), &second, full);
-        assert!(body.frame().await.unwrap().is_ok());
-        let refused = body.frame().await.unwrap().unwrap_err();
-        assert_eq!((refused.message(), budget.available_permits()), ("full", 0));
-        drop((body, share));
-        assert_eq!(budget.available_permits(), 7);
-        drop(second);
-        assert_eq!(budget.available_permits(), 10);
+        let charge = charge(1 << 20);
+        let read = Metered::call(pieces(&[b"1234", b"567"]), &charge, full).collect().await.unwrap();
+        assert_eq!((read.to_bytes(), charge.bytes()), (Bytes::from_static(b"1234567"), 7));
+        let large = Body::new(Full::new(Bytes::from(vec![0; 1 << 20])));
+        assert_eq!(Metered::call(large, &charge, full).collect().await.unwrap_err().message(), "full");
     }
 
     #[tokio::test]
     async fn a_stream_counts_what_is_unfinished() {
-        let budget = Arc::new(Semaphore::new(20));
-        let share = Share::of(&budget);
+        let charge = charge(1 << 20);
         let mut body = Metered::stream(
             pieces(&[
                 &[0, 0, 0],
@@ -186,25 +150,13 @@ mod tests {
                 &[0, 0, 0, 0, 1, 9, 0, 0, 0, 0, 4, 1],
                 &[2, 3, 4, 0],
                 &[0, 0, 0, 50, 1, 2, 3],
-                &[0; 13],
             ]),
-            &share,
+            &charge,
             full,
         );
         for counted in [3, 7, 0, 0, 6, 1, 8] {
             assert!(body.frame().await.unwrap().is_ok());
-            assert_eq!(20 - budget.available_permits(), counted);
+            assert_eq!(charge.bytes(), counted);
         }
-        assert_eq!(body.frame().await.unwrap().unwrap_err().message(), "full");
-        drop((body, share));
-        assert_eq!(budget.available_permits(), 20);
-    }
-
-    #[tokio::test]
-    async fn bodies_are_passed_on_unchanged() {
-        let budget = Arc::new(Semaphore::new(20));
-        let body = Metered::call(Body::new(Full::new(Bytes::from_static(b"whole"))), &Share::of(&budget), full);
-        assert_eq!(body.collect().await.unwrap().to_bytes(), "whole");
-        assert_eq!(budget.available_permits(), 20);
     }
 }

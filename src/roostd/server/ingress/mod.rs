@@ -36,6 +36,7 @@ mod redirect;
 mod reply_status;
 mod rest;
 mod roles;
+mod s2;
 #[cfg(test)]
 mod tests;
 mod unary;

@@ -4,7 +4,6 @@
 use http::{Request, Response};
 use roost_core::error::Rejection;
 use roost_core::limits;
-use roost_core::rpc::body::{BodyError, BufferedBody, begin, keep_up_to};
 use roost_core::trace::{self, Phase};
 use tonic::body::Body;
 
@@ -13,7 +12,9 @@ use super::checked::Authenticated;
 use super::dispatch::Stamped;
 use super::methods::Method;
 use super::unary::refuse_unread;
-use crate::gateway::dataplane::{DataPlane, ForwardedRequest, Protocol};
+use crate::budget::Account;
+use crate::budget::body::{BodyError, BufferedBody, begin, keep_up_to};
+use crate::gateway::dataplane::{DataPlane, ForwardedRequest, Protocol, announced_length};
 
 /// Maximum size of a request about rows that is read whole, because its user's privileges depend on it. This is four
 /// times the default limit of Milvus' proxies (proxy.grpc.serverMaxRecvSize).
@@ -32,12 +33,12 @@ pub(super) async fn serve(
     audit: &Audit,
 ) -> Response<Body> {
     let (parts, body) = request.into_parts();
-    let budget = plane.budget(method.repeatable);
+    let account = Account::of(&parts.extensions);
     // A user's privileges depend on the whole request. Without users, a large request is passed on as it arrives.
     let reading = async {
         match checks.is_user() {
-            true => keep_up_to(ROWS_BYTES_MAX, body, budget).await.map(|kept| (kept, None)),
-            false => begin(is_large, body, budget).await,
+            true => keep_up_to(ROWS_BYTES_MAX, body, account).await.map(|kept| (kept, None)),
+            false => begin(is_large, body, account).await,
         }
     };
     let (kept, rest) = match in_time(reading).await {
@@ -58,15 +59,14 @@ pub(super) async fn serve(
     })
 }
 
-/// Whether a call that begins with these bytes is too large to be buffered. Its length follows the first byte.
+/// Whether a call that begins with these bytes is too large to be buffered.
 fn is_large(begun: &[u8]) -> bool {
-    let announced = begun.get(1..).and_then(<[u8]>::first_chunk).map_or(0, |length| u32::from_be_bytes(*length));
-    begun.len().max(announced as usize) > REPLAYED_BYTES_MAX
+    begun.len().max(announced_length(begun).unwrap_or(0) as usize) > REPLAYED_BYTES_MAX
 }
 
-pub(super) async fn in_time<'b>(
-    reading: impl Future<Output = Result<(BufferedBody<'b>, Option<Body>), BodyError>>,
-) -> Result<(BufferedBody<'b>, Option<Body>), BodyError> {
+pub(super) async fn in_time(
+    reading: impl Future<Output = Result<(BufferedBody, Option<Body>), BodyError>>,
+) -> Result<(BufferedBody, Option<Body>), BodyError> {
     let _phase = trace::enter(Phase::Request);
     match tokio::time::timeout(limits::CALL_TIME_MAX, reading).await {
         Ok(read) => read,

@@ -1,7 +1,6 @@
 //! Milvus' REST API, which only proxies serve. Roost verifies the password before it reads the body, and the proxy
 //! checks the privileges.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use http::{Method as Verb, Request, Response, StatusCode, header};
@@ -9,17 +8,17 @@ use roost_core::access::{Credential, Guard};
 use roost_core::cluster::call::Call;
 use roost_core::error::Rejection;
 use roost_core::limits;
-use roost_core::rpc::body::{BodyError, begin, held};
+use roost_core::rpc::body::held;
 use roost_core::rpc::source;
 use roost_core::trace::{self, Phase};
-use tokio::sync::Semaphore;
 use tonic::Code;
 use tonic::body::Body;
-use tonic::transport::server::TcpConnectInfo;
 
 use super::audit;
-use super::dispatch::{Ingress, Side};
+use super::dispatch::Ingress;
 use super::proxied::{REPLAYED_BYTES_MAX, in_time};
+use crate::budget::body::{BodyError, begin};
+use crate::budget::{Account, Group};
 use crate::gateway::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, Protocol};
 use crate::monitor::calls::Record;
 
@@ -28,24 +27,11 @@ const REST: [&str; 2] = ["/v1/", "/v2/vectordb/"];
 /// Last path segments of requests that only read. They may be repeated.
 const READS: [&str; 9] =
     ["get", "query", "search", "hybrid_search", "list", "describe", "has", "get_stats", "run_analyzer"];
-/// Requests in progress that only a proxy can judge.
-const UNVERIFIED_MAX: usize = 32;
+/// Requests in progress that only a proxy can judge: those with an API key, which a plug-in of the proxy may know, and
+/// a browser's question whether it may call. Their callers stay strangers.
+pub(super) const UNVERIFIED_MAX: usize = 32;
 /// A proxy's answer to a missing or wrong password.
 const NOT_AUTHENTICATED: (i32, &str) = (1800, "user hasn't authenticated");
-
-/// The budget of requests that have no password for Roost to verify: those with an API key, which a plug-in of the
-/// proxy may know, and a browser's question whether it may call.
-pub(super) struct Unverified {
-    places: Arc<Semaphore>,
-    bytes: Semaphore,
-}
-
-impl Default for Unverified {
-    fn default() -> Self {
-        let bytes = Semaphore::new(2 * UNVERIFIED_MAX * REPLAYED_BYTES_MAX);
-        Unverified { places: Arc::new(Semaphore::new(UNVERIFIED_MAX)), bytes }
-    }
-}
 
 /// Returns whether this is a path of Milvus' REST API. With TLS, its clients choose HTTP/2 too.
 pub(super) fn is_path(path: &str) -> bool {
@@ -89,18 +75,17 @@ pub(super) async fn serve(
         }
     }
     record.inspect(|record| record.set_user(&call.principal));
-    ingress.recognize(Side::Client, request.extensions().get::<TcpConnectInfo>());
-    let budget = plane.budget(is_repeatable(&request));
-    pass(plane, request, budget, guard.is_some(), Some(&call)).await
+    Account::of(request.extensions()).move_to(Group::Clients);
+    pass(plane, request, guard.is_some(), Some(&call)).await
 }
 
 async fn unverified(ingress: &Ingress, plane: &DataPlane, request: Request<Body>) -> Response<Body> {
-    let Ok(place) = ingress.unverified.places.clone().try_acquire_owned() else {
+    let Ok(place) = ingress.unverified.clone().try_acquire_owned() else {
         return refused(&Rejection::RateLimited { detail: "too many requests without a password".into() });
     };
     let (from, uri) = (source(&request), request.uri().clone());
     // Anybody could fill the audit log this way. A change leaves its line when the proxy calls its coordinator.
-    let response = pass(plane, request, &ingress.unverified.bytes, true, None).await;
+    let response = pass(plane, request, true, None).await;
     if response.status() == StatusCode::UNAUTHORIZED {
         ingress.user_denials.record("", from, uri.path(), NOT_AUTHENTICATED.1);
     }
@@ -112,16 +97,11 @@ fn is_repeatable(request: &Request<Body>) -> bool {
 }
 
 /// A change is audited under the name in `call`.
-async fn pass(
-    plane: &DataPlane,
-    request: Request<Body>,
-    budget: &Semaphore,
-    for_users: bool,
-    call: Option<&Call>,
-) -> Response<Body> {
+async fn pass(plane: &DataPlane, request: Request<Body>, for_users: bool, call: Option<&Call>) -> Response<Body> {
     let repeatable = is_repeatable(&request);
     let (parts, body) = request.into_parts();
-    let (kept, rest) = match in_time(begin(|read| read.len() > REPLAYED_BYTES_MAX, body, budget)).await {
+    let account = Account::of(&parts.extensions);
+    let (kept, rest) = match in_time(begin(|read| read.len() > REPLAYED_BYTES_MAX, body, account)).await {
         Ok(read) => read,
         Err(BodyError::NoRoom) => {
             return refused(&Rejection::RateLimited { detail: "too many bytes in progress on this node".into() });

@@ -22,7 +22,6 @@ use roost_core::config::Config;
 use roost_core::error::Rejection;
 use roost_core::pb::common;
 use roost_core::pb::milvus::ShowCollectionsResponse;
-use roost_core::rpc::body::{BodyError, counted, keep};
 use roost_core::rpc::{HttpService, Middleware};
 use roost_core::services::Services;
 use roost_core::state::access::{AccessCommand, CreateUser, DropUser};
@@ -33,8 +32,11 @@ use tonic::body::Body;
 use tower::ServiceExt;
 
 use super::*;
+use crate::budget::body::{BodyError, keep};
+use crate::budget::{Account, Budget, Charge, Group};
 use crate::limits;
 
+const MIB: usize = 1 << 20;
 const CREATE: &str = "/milvus.proto.milvus.MilvusService/CreateCollection";
 const LIST: &str = "/milvus.proto.milvus.MilvusService/ShowCollections";
 const CHECK: &str = "/grpc.health.v1.Health/Check";
@@ -54,9 +56,19 @@ fn ingress_of(services: &Services) -> Arc<Ingress> {
 }
 
 async fn call(ingress: &Arc<Ingress>, inner: impl HttpService, path: &str, body: Body) -> Response<Body> {
+    call_as(&caller(), ingress, inner, path, body).await
+}
+
+async fn call_as(
+    caller: &Arc<Account>,
+    ingress: &Arc<Ingress>,
+    inner: impl HttpService,
+    path: &str,
+    body: Body,
+) -> Response<Body> {
     let layer = IngressLayer { ingress: ingress.clone(), side: Side::Client };
     let request = Request::builder().version(http::Version::HTTP_2).uri(path).header("grpc-timeout", "400m");
-    let request = request.body(body).unwrap();
+    let request = request.extension(caller.clone()).body(body).unwrap();
     layer.around(inner).oneshot(request).await.unwrap()
 }
 
@@ -192,39 +204,35 @@ fn endless(piece: usize) -> Body {
     Body::new(StreamBody::new(first.chain(stream::pending())))
 }
 
+/// Returns a caller in a budget of 128 MiB, of which clients may have 64 and Milvus 80.
+fn caller() -> Arc<Account> {
+    Budget::new(128 * MIB, u64::MAX).open(Group::ClientStrangers, None)
+}
+
 #[tokio::test]
 async fn received_bytes_count_before_the_request_is_complete() {
-    let ingress = ingress();
+    let (ingress, caller) = (ingress(), caller());
+    caller.move_to(Group::Clients);
+    let _others = Charge::new(&caller, 40 * MIB);
     let never = tower::service_fn(|_: Request<Body>| std::future::pending::<Result<Response<Body>, Infallible>>());
-    let slow = tokio::spawn({
-        let ingress = ingress.clone();
-        async move { call(&ingress, never, CREATE, endless(1000)).await }
-    });
-    tokio::time::sleep(Duration::from_millis(50)).await;
-    let budget = &ingress.budgets(Side::Client).bytes;
-    assert_eq!(budget.available_permits(), limits::CALL_BYTES_IN_FLIGHT_MAX - 1000);
-    let _rest = budget.try_acquire_many(u32::try_from(budget.available_permits() - 10).unwrap()).unwrap();
-    let started = Instant::now();
-    let refused = status(call(&ingress, never, CREATE, endless(11)).await).await;
-    assert!(refused.code == 8 && started.elapsed() < Duration::from_millis(200), "{refused:?}");
-    assert_eq!(ingress.budgets(Side::Internal).bytes.available_permits(), limits::CALL_BYTES_IN_FLIGHT_MAX);
-    assert!(status(slow.await.unwrap()).await.retriable, "its body did not come in time");
-    assert_eq!(budget.available_permits(), 1010, "everything is given back");
+    let upload = async || status(call_as(&caller, &ingress, never, CREATE, endless(2 * MIB)).await).await.code;
+    let late = Rejection::Unavailable { detail: String::new() }.code();
+    assert_eq!(futures::join!(upload(), upload()), (late, 8));
+    assert_eq!(upload().await, late, "everything is given back");
 }
 
 #[tokio::test]
 async fn a_request_is_kept_whole_up_to_its_limit() {
-    let budget = tokio::sync::Semaphore::new(64 << 20);
     let pieces = |count: usize| {
-        let piece = Bytes::from(vec![7; 1 << 20]);
+        let piece = Bytes::from(vec![7; MIB]);
         let pieces = std::iter::repeat_n(piece, count).map(|piece| Ok::<_, Infallible>(Frame::data(piece)));
         Body::new(StreamBody::new(stream::iter(pieces)))
     };
-    let kept = keep(pieces(16), &budget).await.ok().unwrap();
-    assert_eq!((kept.bytes.len(), budget.available_permits()), (16 << 20, 48 << 20));
-    drop(kept);
-    assert!(matches!(keep(pieces(17), &budget).await, Err(BodyError::Refused(_))));
-    assert_eq!(budget.available_permits(), 64 << 20);
+    let caller = caller();
+    assert!(matches!(keep(pieces(16), &caller).await, Err(BodyError::NoRoom)));
+    caller.move_to(Group::Clients);
+    assert_eq!(keep(pieces(16), &caller).await.unwrap().bytes.len(), 16 * MIB);
+    assert!(matches!(keep(pieces(17), &caller).await, Err(BodyError::Refused(_))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -283,7 +291,7 @@ async fn a_call_that_has_waited_is_authorized_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn few_listings_run_at_once_and_each_counts_until_it_is_sent() {
+async fn few_listings_run_at_once() {
     let ingress = ingress();
     let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let seen = most.clone();
@@ -300,21 +308,23 @@ async fn few_listings_run_at_once_and_each_counts_until_it_is_sent() {
     let calls = (0..5 * limits::LISTINGS_IN_PROGRESS_MAX).map(|_| call(&ingress, inner.clone(), LIST, Body::empty()));
     let replies = futures::future::join_all(calls).await;
     assert_eq!(seen.load(Ordering::SeqCst), limits::LISTINGS_IN_PROGRESS_MAX);
-    let budget = &ingress.budgets(Side::Client).bytes;
-    let held = limits::CALL_BYTES_IN_FLIGHT_MAX - budget.available_permits();
-    assert!(held > replies.len() * 1000, "{held}");
     for reply in replies {
         let frame = reply.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(ShowCollectionsResponse::decode(frame.slice(5..)).unwrap().collection_names.len(), 10);
     }
-    assert_eq!(budget.available_permits(), limits::CALL_BYTES_IN_FLIGHT_MAX);
 }
 
 #[tokio::test]
-async fn a_reply_that_does_not_fit_is_not_sent() {
-    let budget = Arc::new(tokio::sync::Semaphore::new(10));
-    let reply = reply(tonic::Response::new(common::Status { reason: "x".repeat(20), ..Default::default() }));
-    assert!(matches!(counted(reply, &budget).await, Err(BodyError::NoRoom)));
+async fn a_listing_that_does_not_fit_is_refused_with_the_code_of_milvus() {
+    let caller = caller();
+    caller.move_to(Group::Clients);
+    let _others = Charge::new(&caller, 42 * MIB);
+    let inner = tower::service_fn(async |_: Request<Body>| {
+        let names = vec!["x".repeat(MIB)];
+        Ok(reply(tonic::Response::new(ShowCollectionsResponse { collection_names: names, ..Default::default() })))
+    });
+    let frame = call_as(&caller, &ingress(), inner, LIST, Body::empty()).await.collect().await.unwrap().to_bytes();
+    assert_eq!(ShowCollectionsResponse::decode(frame.slice(5..)).unwrap().status.unwrap().code, 8);
 }
 
 #[tokio::test]
@@ -390,10 +400,9 @@ async fn reader(request: Request<Body>) -> Result<Response<Body>, Infallible> {
 async fn requests_of_etcd_clients_are_bounded_in_bytes() {
     const PUT: &str = "/etcdserverpb.KV/Put";
     const WATCH: &str = "/etcdserverpb.Watch/Watch";
-    let ingress = ingress();
-    let all = u32::try_from(limits::ETCD_CALL_BYTES_IN_FLIGHT_MAX).unwrap();
-    let inner = tower::service_fn(reader);
-    let others = ingress.etcd_bytes.clone().try_acquire_many_owned(all - 100).unwrap();
+    let (ingress, caller, inner) = (ingress(), caller(), tower::service_fn(reader));
+    caller.move_to(Group::Milvus);
+    let others = Charge::new(&caller, 53 * MIB);
     let message = |length: usize, sent: usize| {
         let mut bytes = vec![0];
         bytes.extend(u32::try_from(length).unwrap().to_be_bytes());
@@ -402,15 +411,13 @@ async fn requests_of_etcd_clients_are_bounded_in_bytes() {
     };
     let code = |response: Response<Body>| dispatch::grpc_code(response.headers());
     let crowded = tonic::Code::ResourceExhausted as i32;
-    assert_eq!(code(call(&ingress, inner, PUT, message(95, 95)).await), 0);
-    assert_eq!(code(call(&ingress, inner, PUT, message(96, 96)).await), crowded);
+    let send = async |path, length, sent| code(call_as(&caller, &ingress, inner, path, message(length, sent)).await);
+    assert_eq!((send(PUT, 100_000, 100_000).await, send(PUT, MIB, MIB).await), (0, crowded));
     // For a stream, only the unfinished part counts, and not the announced length.
-    assert_eq!(code(call(&ingress, inner, WATCH, message(500, 500)).await), 0);
-    assert_eq!(code(call(&ingress, inner, WATCH, message(500, 95)).await), 0);
-    assert_eq!(code(call(&ingress, inner, WATCH, message(500, 96)).await), crowded);
-    assert_eq!(ingress.etcd_bytes.available_permits(), 100, "all of it was given back");
+    assert_eq!((send(WATCH, MIB, MIB).await, send(WATCH, MIB, 95).await), (0, 0));
+    assert_eq!(send(WATCH, MIB, MIB - 1).await, crowded);
     drop(others);
-    assert_eq!(code(call(&ingress, inner, PUT, message(96, 96)).await), 0);
+    assert_eq!(send(PUT, MIB, MIB).await, 0);
 }
 
 #[tokio::test]

@@ -16,19 +16,20 @@ use roost_core::cluster::retry::{self, Attempt};
 use roost_core::error::Rejection;
 use roost_core::limits;
 use roost_core::process::backoff::Backoff;
-use roost_core::rpc::body::{BodyError, charged, counted, keep, whole};
+use roost_core::rpc::body::{ReplyLength, whole};
 use roost_core::rpc::{HttpService, local};
 use roost_core::trace::{self, Phase};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::body::Body;
 
 use super::audit::{Audited, observed};
-use super::budgets::ListenerBudgets;
 use super::checked::{Authenticated, QuotaCheck};
 use super::dispatch::{Ingress, Side, Stamped};
 use super::forward::Leader;
 use super::methods::{Method, Route};
 use super::redirect::{is_coordinator_call, to_another_coordinator};
+use crate::budget::Account;
+use crate::budget::body::{BodyError, keep};
 
 /// Checks and executes the call. Returns an error if there is no answer in time.
 pub(super) async fn serve(
@@ -43,8 +44,7 @@ pub(super) async fn serve(
     let deadline = stamped.call.deadline;
     let (parts, body) = request.into_parts();
     let reading = trace::enter(Phase::Request);
-    let budget = &ingress.budgets(stamped.side).bytes;
-    let kept = match tokio::time::timeout_at(deadline.into(), keep(body, budget)).await {
+    let kept = match tokio::time::timeout_at(deadline.into(), keep(body, Account::of(&parts.extensions))).await {
         Ok(Ok(kept)) => kept,
         Ok(Err(unread)) => return refuse_unread(&method, unread),
         Err(_) => return method.refuse(&too_late(&method, Attempt::NotDone)),
@@ -97,7 +97,7 @@ async fn repeat(
     };
     let (call, worst) = (stamped.call.clone(), Attempt::NotDone);
     let mut attempts =
-        Attempts { ingress, side: stamped.side, budgets, method, checks, call, worst, is_retry: false, has_waited };
+        Attempts { ingress, side: stamped.side, method, checks, call, worst, is_retry: false, has_waited };
     let mut patience = stamped.patience;
     // The last answer that said that the change is committed.
     let mut unfinished = None;
@@ -140,7 +140,6 @@ async fn turn<'q>(
 struct Attempts<'a> {
     ingress: &'a Ingress,
     side: Side,
-    budgets: &'a ListenerBudgets,
     method: Method,
     checks: &'a Authenticated<'a>,
     /// Its deadline is that of the present round.
@@ -169,10 +168,10 @@ impl Attempts<'_> {
             let again = Request::from_parts(parts.clone(), Body::new(Full::new(bytes.clone())));
             match tokio::time::timeout_at(deadline.into(), self.once(inner.clone(), again)).await {
                 Ok(Some(response)) if self.method.listing => {
-                    let reply = counted(response, &self.budgets.bytes).await;
+                    let reply = fitting(response, Account::of(&parts.extensions)).await;
                     return Some(reply.unwrap_or_else(|unread| refuse_unread(&self.method, unread)));
                 }
-                Ok(Some(response)) => return Some(response.map(|body| charged(body, self.budgets.replies.clone()))),
+                Ok(Some(response)) => return Some(response),
                 Ok(None) => {}
                 Err(_) => {
                     // The attempt was interrupted at an unknown point.
@@ -285,6 +284,14 @@ async fn moved_from(ingress: &Ingress, address: &str) {
             return std::future::pending().await;
         }
     }
+}
+
+/// Encodes a listing during its turn, and refuses it in Milvus' way if the listener would have to.
+async fn fitting(listing: Response<Body>, account: &Account) -> Result<Response<Body>, BodyError> {
+    let too_large = |()| BodyError::Refused(tonic::Status::internal("the reply is too large"));
+    let listing = whole(listing).await.map_err(too_large)?;
+    let length = listing.extensions().get().map_or(0, |ReplyLength(length)| *length);
+    if account.has_room_for_reply(length) { Ok(listing) } else { Err(BodyError::NoRoom) }
 }
 
 pub(super) fn refuse_unread(method: &Method, unread: BodyError) -> Response<Body> {

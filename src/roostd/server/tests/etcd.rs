@@ -36,6 +36,22 @@ pub(super) fn assert_told<T: std::fmt::Debug>(answer: Result<T, tonic::Status>, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_large_range_is_read_up_to_a_third_of_the_budget() {
+    let nodes = cluster().await;
+    for key in 0..12 {
+        kv(&nodes[0]).await.put(put(&format!("k{key:02}"), vec![7; 1 << 20])).await.unwrap();
+    }
+    let Services { replica, relay, .. } = Services::new(nodes[0].replica.clone(), &Config::default(), 9);
+    let keyspace = crate::etcd::Keyspace::new(replica.clone(), relay, crate::etcd::Headers::new(replica), 33 << 20);
+    let deadline = std::time::Instant::now() + Duration::from_secs(60);
+    let call =
+        roost_core::cluster::call::Call { request: None, principal: String::new(), source: String::new(), deadline };
+    let range = |end: &str| keyspace.range(&call, RangeRequest { range_end: end.into(), ..get("k") });
+    assert_eq!(range("k10").await.unwrap().kvs.len(), 10);
+    assert_told(range("l").await.map(drop), Code::InvalidArgument, "etcdserver: request is too large");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn any_node_serves_the_key_space() {
     let nodes = cluster().await;
     let mut revision = 1;

@@ -140,7 +140,8 @@ async fn cluster_before(
         // Known from the start, or the first probe of its health would find no leader.
         replica.follow(0, Some(1));
         let any = "127.0.0.1:0".parse().unwrap();
-        let listeners = Listeners::bind(&Listen { client: any, internal: any, peer: any, http: any }).await.unwrap();
+        let listen = Listen { client: any, internal: any, peer: any, http: any };
+        let listeners = Listeners::bind(&listen, &Budget::of(&config)).await.unwrap();
         let name = |listener: &Listener| listener.address().unwrap().to_string();
         let (client, internal) = (name(&listeners.client), name(&listeners.internal));
         let (peer, http) = (name(&listeners.peer), name(&listeners.http));

@@ -19,8 +19,8 @@ impl Budget {
     }
 
     /// Returns the budget of a read, which delays no other request.
-    pub fn of_read() -> Self {
-        Budget { keys: usize::MAX, bytes: MAX_RANGE_BYTES, copied: 0 }
+    pub fn of_read(bytes: usize) -> Self {
+        Budget { keys: usize::MAX, bytes: bytes.min(MAX_RANGE_BYTES), copied: 0 }
     }
 
     pub fn take_key(&mut self) -> Result<(), QueryError> {

@@ -20,7 +20,7 @@ pub use history::skip_revisions;
 pub(in crate::state) use inside::{change_all, current, grant_new, put_all, revoke};
 pub use query::{
     HashedKeys, Lease, QueryError, Revisions, changes, get, has_below, hash, lease, lease_keys, leases, range,
-    read_txn, reads_only, revisions,
+    range_up_to, read_txn, read_txn_up_to, reads_only, revisions,
 };
 pub(in crate::state) use rows::is_superseded;
 pub use sweep::{HistorySweeper, SweepSizes};

@@ -73,7 +73,16 @@ pub fn has_below(read: &dyn Read, prefix: &[u8]) -> io::Result<bool> {
 
 /// Executes a range request. The response's header contains only the revision.
 pub fn range(read: &dyn Read, request: &api::RangeRequest) -> Result<api::RangeResponse, QueryError> {
-    super::range::answer(read, revisions(read)?, request, &mut Budget::of_read())
+    range_up_to(read, request, usize::MAX)
+}
+
+/// Fails with [`KeyspaceError::TooManyKeys`] if the reply would have more than `bytes`.
+pub fn range_up_to(
+    read: &dyn Read,
+    request: &api::RangeRequest,
+    bytes: usize,
+) -> Result<api::RangeResponse, QueryError> {
+    super::range::answer(read, revisions(read)?, request, &mut Budget::of_read(bytes))
 }
 
 /// Whether no branch of the transaction can change anything, so that it needs no log entry.
@@ -83,7 +92,16 @@ pub fn reads_only(request: &api::TxnRequest) -> bool {
 
 /// Evaluates a transaction for which [`reads_only`] holds.
 pub fn read_txn(read: &dyn Read, request: &api::TxnRequest) -> Result<api::TxnResponse, QueryError> {
-    txn::read(read, revisions(read)?, request, &mut Budget::of_read())
+    read_txn_up_to(read, request, usize::MAX)
+}
+
+/// Has the limit of [`range_up_to`] for all of its ranges together.
+pub fn read_txn_up_to(
+    read: &dyn Read,
+    request: &api::TxnRequest,
+    bytes: usize,
+) -> Result<api::TxnResponse, QueryError> {
+    txn::read(read, revisions(read)?, request, &mut Budget::of_read(bytes))
 }
 
 /// Visits changes from revision `from` on, in order, to the keys in `key..range_end`. As in etcd, an empty `range_end`

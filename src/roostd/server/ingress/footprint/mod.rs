@@ -13,36 +13,28 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::Request;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::metered::Share;
+use crate::budget::{Account, Charge};
 pub(super) use layouts::{LayoutId, Layouts};
 use scan::FootprintScan;
 
 /// Maximum size of the lists of one decoded message. That is about two million names, or 200,000 grants.
 const FOOTPRINT_MAX: usize = 64 << 20;
-/// The number of calls in progress bounds smaller ones.
-const UNCOUNTED_MAX: usize = 64 << 10;
 
 /// Returns the request with a body that fails if a message would take too much. The call holds its footprint in the
 /// budget for as long as it has the request's extensions.
-pub(super) fn bounded(
-    mut request: Request<Body>,
-    layouts: &Arc<Layouts>,
-    layout: LayoutId,
-    budget: &Arc<Semaphore>,
-) -> Request<Body> {
-    let share = Share::of(budget);
-    request.extensions_mut().insert(share.clone());
-    request.map(|body| Body::new(BoundedBody { body, scan: FootprintScan::new(layouts.clone(), layout), share }))
+pub(super) fn bounded(mut request: Request<Body>, layouts: &Arc<Layouts>, layout: LayoutId) -> Request<Body> {
+    let charge = Arc::new(Charge::new(Account::of(request.extensions()), 0));
+    request.extensions_mut().insert(charge.clone());
+    request.map(|body| Body::new(BoundedBody { body, scan: FootprintScan::new(layouts.clone(), layout), charge }))
 }
 
 struct BoundedBody {
     body: Body,
     scan: FootprintScan,
-    share: Arc<Share>,
+    charge: Arc<Charge>,
 }
 
 impl BoundedBody {
@@ -52,7 +44,7 @@ impl BoundedBody {
             let why = format!("the request has too many items, or too long a name: more than {FOOTPRINT_MAX} bytes");
             return Err(Status::resource_exhausted(why));
         }
-        match self.share.hold(footprint.saturating_sub(UNCOUNTED_MAX)) {
+        match self.charge.try_set(footprint) {
             true => Ok(()),
             false => Err(Status::resource_exhausted("too many large requests are in progress on this node")),
         }

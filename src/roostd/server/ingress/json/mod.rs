@@ -23,7 +23,7 @@ use tower::ServiceExt;
 
 use super::anonymous::{LOGINS, read_login};
 use super::dispatch::Ingress;
-use super::metered::Share;
+use crate::budget::{Account, Charge, Group};
 use crate::etcd::access::Guard;
 use paths::PATHS;
 use request::Converter;
@@ -78,9 +78,10 @@ impl JsonGateway {
             return reply::refusal(&Status::permission_denied(why));
         }
         let wrong = Arc::new(OnceLock::new());
+        let account = Account::of(request.extensions()).clone();
         let (mut parts, body) = request.into_parts();
         parts.headers = metadata(&parts.headers);
-        let body = match self.convert(method, &parts.headers, body, &wrong).await {
+        let body = match self.convert(method, &parts.headers, &account, body, &wrong).await {
             Ok(body) => body,
             Err(status) => return reply::refusal(&status),
         };
@@ -92,8 +93,8 @@ impl JsonGateway {
             Err(impossible) => match impossible {},
         };
         match method.streams() {
-            true => reply::stream(method.clone(), answer, &wrong).await,
-            false => reply::whole(method.clone(), answer).await,
+            true => reply::stream(method.clone(), answer, &account, &wrong).await,
+            false => reply::whole(method.clone(), answer, &account).await,
         }
     }
 
@@ -102,6 +103,7 @@ impl JsonGateway {
         &self,
         method: &Arc<JsonMethod>,
         metadata: &HeaderMap,
+        account: &Arc<Account>,
         body: Body,
         wrong: &Arc<OnceLock<Status>>,
     ) -> Result<Body, Status> {
@@ -112,10 +114,11 @@ impl JsonGateway {
         if self.guard.admit(metadata).is_err() {
             return Ok(Body::empty());
         }
-        let (share, converter) = (Share::of(&self.ingress.etcd_bytes), self.converter.clone());
+        account.move_to(Group::Milvus);
+        let (charge, converter) = (Charge::new(account, 0), self.converter.clone());
         match method.client_streaming() {
-            true => Ok(request::stream(converter, method.clone(), body, share, wrong.clone())),
-            false => request::whole(&converter, method, body, &share).await,
+            true => Ok(request::stream(converter, method.clone(), body, charge, wrong.clone())),
+            false => request::whole(&converter, method, body, &charge).await,
         }
     }
 }

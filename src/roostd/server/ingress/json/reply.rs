@@ -1,4 +1,4 @@
-//! Converts the replies of gRPC to JSON. A reply keeps its share of a budget until the JSON is sent.
+//! Converts the replies of gRPC to JSON. A reply counts in the budget while it is converted.
 
 use std::sync::{Arc, OnceLock};
 
@@ -6,19 +6,21 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
-use roost_core::rpc::body::held;
 use roost_core::rpc::fields::FRAME_HEADER;
 use roost_core::rpc::json::JsonMethod;
 use serde_json::json;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::budget::{Account, Charge};
+use crate::etcd::error::TOO_MANY_REQUESTS;
+
 /// Longer replies take milliseconds to convert, so a blocking thread converts them.
 const LONG_REPLY_BYTES: usize = 1 << 20;
 
 /// Converts the response of a call with one reply.
-pub(super) async fn whole(method: Arc<JsonMethod>, answer: Response<Body>) -> Response<Body> {
-    let mut replies = Replies::of(answer);
+pub(super) async fn whole(method: Arc<JsonMethod>, answer: Response<Body>, account: &Arc<Account>) -> Response<Body> {
+    let mut replies = Replies::of(answer, account);
     let text = async {
         let message = replies.next().await?.ok_or_else(broken_off)?;
         // The status follows the reply.
@@ -26,13 +28,7 @@ pub(super) async fn whole(method: Arc<JsonMethod>, answer: Response<Body>) -> Re
         write(&method, "", message, "").await
     };
     match text.await {
-        Ok(text) => {
-            // `held` hides the length of the body.
-            let length = HeaderValue::from(text.len());
-            let mut response = json(StatusCode::OK, held(Body::new(Full::new(text)), replies));
-            response.headers_mut().insert(header::CONTENT_LENGTH, length);
-            response
-        }
+        Ok(text) => json(StatusCode::OK, Body::new(Full::new(text))),
         Err(status) => refusal(&status),
     }
 }
@@ -42,9 +38,10 @@ pub(super) async fn whole(method: Arc<JsonMethod>, answer: Response<Body>) -> Re
 pub(super) async fn stream(
     method: Arc<JsonMethod>,
     answer: Response<Body>,
+    account: &Arc<Account>,
     wrong: &OnceLock<Status>,
 ) -> Response<Body> {
-    let mut lines = Lines { method, replies: Replies::of(answer) };
+    let mut lines = Lines { method, replies: Replies::of(answer, account) };
     let first = lines.next().await;
     if let Some(status) = wrong.get() {
         return refusal(status);
@@ -147,12 +144,14 @@ struct Replies {
     refused: Option<Status>,
     body: Body,
     buffer: BytesMut,
+    /// For the last message and its JSON.
+    charge: Charge,
 }
 
 impl Replies {
-    fn of(answer: Response<Body>) -> Self {
+    fn of(answer: Response<Body>, account: &Arc<Account>) -> Self {
         let (parts, body) = answer.into_parts();
-        Replies { refused: refused(&parts.headers), body, buffer: BytesMut::new() }
+        Replies { refused: refused(&parts.headers), body, buffer: BytesMut::new(), charge: Charge::new(account, 0) }
     }
 
     /// Returns `None` at the end of a successful call.
@@ -163,6 +162,9 @@ impl Replies {
         loop {
             if let Some(&[_, length @ ..]) = self.buffer.first_chunk::<FRAME_HEADER>() {
                 let length = u32::from_be_bytes(length) as usize;
+                if !self.charge.try_set(2 * length) {
+                    return Err(TOO_MANY_REQUESTS.status());
+                }
                 if self.buffer.len() - FRAME_HEADER >= length {
                     self.buffer.advance(FRAME_HEADER);
                     return Ok(Some(self.buffer.split_to(length).freeze()));

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::Share;
+use crate::budget::Charge;
 use crate::etcd::error::{REQUEST_TOO_LARGE, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use crate::limits;
 
@@ -52,30 +52,29 @@ pub(super) async fn whole(
     converter: &Converter,
     method: &Arc<JsonMethod>,
     body: Body,
-    share: &Share,
+    charge: &Charge,
 ) -> Result<Body, Status> {
-    let reading = read(body, share);
+    let reading = read(body, charge);
     let text = tokio::time::timeout(limits::CALL_TIME_DEFAULT, reading).await.map_err(|_| TIMEOUT.status())??;
     let request = converter.convert(method, text.into()).await?;
-    share.hold(0);
     Ok(Body::new(Full::new(request)))
 }
 
-async fn read(mut body: Body, share: &Share) -> Result<Vec<u8>, Status> {
+async fn read(mut body: Body, charge: &Charge) -> Result<Vec<u8>, Status> {
     let mut text = Vec::new();
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
             text.extend_from_slice(&data);
-            room(text.len(), share)?;
+            room(text.len(), charge)?;
         }
     }
     Ok(text)
 }
 
-fn room(bytes: usize, share: &Share) -> Result<(), Status> {
+fn room(bytes: usize, charge: &Charge) -> Result<(), Status> {
     match bytes > JSON_BYTES_MAX {
         true => Err(REQUEST_TOO_LARGE.status()),
-        false if share.hold(bytes) => Ok(()),
+        false if charge.try_set(bytes) => Ok(()),
         false => Err(TOO_MANY_REQUESTS.status()),
     }
 }
@@ -86,10 +85,10 @@ pub(super) fn stream(
     converter: Converter,
     method: Arc<JsonMethod>,
     body: Body,
-    share: Arc<Share>,
+    charge: Charge,
     wrong: Arc<OnceLock<Status>>,
 ) -> Body {
-    let requests = Requests { converter, method, body, share, objects: JsonObjects::default(), any: false };
+    let requests = Requests { converter, method, body, charge, objects: JsonObjects::default(), any: false };
     let frames = futures::stream::unfold(Some(requests), move |requests| {
         let wrong = wrong.clone();
         async move {
@@ -115,7 +114,7 @@ struct Requests {
     converter: Converter,
     method: Arc<JsonMethod>,
     body: Body,
-    share: Arc<Share>,
+    charge: Charge,
     objects: JsonObjects,
     any: bool,
 }
@@ -125,14 +124,14 @@ impl Requests {
         loop {
             if let Some(object) = self.objects.take_next().map_err(Status::invalid_argument)? {
                 let request = self.converter.convert(&self.method, object).await?;
-                room(self.objects.len(), &self.share)?;
+                room(self.objects.len(), &self.charge)?;
                 return Ok(Some(request));
             }
             match self.body.frame().await {
                 Some(frame) => {
                     if let Ok(data) = frame?.into_data() {
                         self.objects.push(&data);
-                        room(self.objects.len(), &self.share)?;
+                        room(self.objects.len(), &self.charge)?;
                     }
                 }
                 None if self.objects.is_empty() => return Ok(None),

@@ -1,0 +1,130 @@
+//! A listener in front of a service that the test controls.
+
+use std::time::Instant;
+
+use ::http::{Request, Response};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use proptest::prelude::*;
+use roost_core::cluster::peers::{SECRET, secret_proof};
+use roost_core::rpc::{ClusterSecretLayer, Exemptions, Middleware, Proof};
+use tokio::io::AsyncWriteExt;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use super::connection::DataFrames;
+use super::*;
+
+const MIB: usize = 1 << 20;
+
+async fn listener(port: Port) -> (Listener, SocketAddr) {
+    let budget = Budget::new(128 * MIB, u64::MAX);
+    let listener = Listener::bind(port, "127.0.0.1:0".parse().unwrap(), &budget).await.unwrap();
+    let address = listener.address().unwrap();
+    (listener, address)
+}
+
+async fn call(address: SocketAddr, header: (&str, &str)) -> Response<hyper::body::Incoming> {
+    let request = Request::post(format!("http://{address}/")).header(header.0, header.1).body(Body::empty());
+    Client::builder(TokioExecutor::new()).http2_only(true).build_http().request(request.unwrap()).await.unwrap()
+}
+
+fn thread() -> String {
+    std::thread::current().name().unwrap_or_default().to_owned()
+}
+
+/// Names the thread on which a stranger is refused.
+struct NamingRefusal;
+
+#[tonic::async_trait]
+impl Exemptions for NamingRefusal {
+    async fn admit(&self, _: &str, _: Option<SocketAddr>) -> Result<Proof, Status> {
+        Err(Status::unauthenticated(thread()))
+    }
+}
+
+#[tokio::test]
+async fn only_a_peer_reaches_the_thread_of_raft() {
+    let raft = tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("raft").enable_all().build();
+    let raft = raft.unwrap();
+    let (threads, mut seen) = tokio::sync::mpsc::unbounded_channel();
+    let appends: AppendService = Arc::new(move |_| {
+        let threads = threads.clone();
+        Box::pin(async move { threads.send(thread()).unwrap() })
+    });
+    let service = tower::service_fn(async |_| Ok(Status::aborted(thread()).into_http::<Body>()));
+    let service =
+        ClusterSecretLayer::new(Some("word")).except(Arc::new(NamingRefusal)).around(PeerLayer.around(service));
+    let (listener, address) = listener(Port::Peer).await;
+    tokio::spawn(listener.for_raft(raft.handle(), appends).serve(service, std::future::pending()));
+    let mut threads = Vec::new();
+    for secret in ["wrong", "word"] {
+        let response = call(address, (SECRET.as_ref(), &secret_proof(secret))).await;
+        threads.push(Status::from_header_map(response.headers()).unwrap().message().to_owned());
+    }
+    let mut greeter = TcpStream::connect(address).await.unwrap();
+    greeter.write_all(&[0]).await.unwrap();
+    threads.extend(seen.recv().await);
+    raft.shutdown_background();
+    assert_eq!(threads, [thread(), "raft".to_owned(), thread()]);
+}
+
+#[tokio::test]
+async fn a_call_ends_at_its_timeout() {
+    let (listener, address) = listener(Port::Internal).await;
+    let never = tower::service_fn(|_| std::future::pending::<Result<Response<Body>, Infallible>>());
+    tokio::spawn(listener.serve(never, std::future::pending()));
+    let began = Instant::now();
+    let response = call(address, ("grpc-timeout", "20m")).await;
+    assert_eq!(Status::from_header_map(response.headers()).unwrap().code(), Code::Cancelled);
+    assert!(began.elapsed() >= Duration::from_millis(20));
+}
+
+#[tokio::test]
+async fn a_reply_that_does_not_fit_is_not_sent() {
+    let (listener, address) = listener(Port::Client).await;
+    let service = tower::service_fn(async |request: Request<Body>| {
+        let mebibytes: usize = request.headers()["size"].to_str().unwrap().parse().unwrap();
+        Ok(roost_core::rpc::body::grpc_reply(Bytes::from(vec![0; mebibytes * MIB])))
+    });
+    tokio::spawn(listener.serve(service, std::future::pending()));
+    // Strangers have 12 MiB here.
+    for (size, code, bytes) in [("9", Code::ResourceExhausted, 0), ("7", Code::Ok, 7 * MIB)] {
+        let reply = call(address, ("size", size)).await.collect().await.unwrap();
+        assert_eq!(Status::from_header_map(reply.trailers().unwrap()).unwrap().code(), code);
+        assert_eq!(reply.to_bytes().len(), bytes);
+    }
+}
+
+#[tokio::test]
+async fn requests_that_nobody_reads_count() {
+    let (listener, address) = listener(Port::Internal).await;
+    let never = tower::service_fn(async |_unread: Request<Body>| std::future::pending().await);
+    tokio::spawn(listener.serve(never, std::future::pending()));
+    let upload = |_| {
+        let request = Request::post(format!("http://{address}/")).body(Full::new(Bytes::from(vec![0; MIB])));
+        Client::builder(TokioExecutor::new()).http2_only(true).build_http().request(request.unwrap())
+    };
+    // Strangers have 4 MiB here.
+    let first_end = futures::future::select_all((0..5).map(upload));
+    assert!(tokio::time::timeout(Duration::from_secs(30), first_end).await.unwrap().0.is_err());
+}
+
+proptest! {
+    #[test]
+    fn data_is_counted_however_the_frames_are_cut(
+        frames in prop::collection::vec((0..3_u8, 0..40_u8), 0..20),
+        piece in 1..100_usize,
+    ) {
+        let mut sent = vec![b'P'; 24];
+        for (kind, length) in &frames {
+            sent.extend([0, 0, *length, *kind, 0, 0, 0, 0, 1]);
+            sent.resize(sent.len() + usize::from(*length), 0);
+        }
+        let data: usize = frames.iter().filter(|(kind, _)| *kind == 0).map(|(_, length)| usize::from(*length)).sum();
+        let mut counter = DataFrames::default();
+        prop_assert_eq!(sent.chunks(piece).map(|piece| counter.count(piece)).sum::<usize>(), data);
+    }
+}
