@@ -58,7 +58,7 @@ services:
   proxy: { <<: *milvus, command: milvus run proxy }
 
   minio:
-    image: minio/minio:RELEASE.2024-12-18T13-15-44Z
+    image: quay.io/minio/minio:RELEASE.2024-12-18T13-15-44Z
     restart: unless-stopped
     command: server /data
     volumes: ["minio:/data"]

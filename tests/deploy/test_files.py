@@ -22,6 +22,17 @@ def test_sources_and_manual_name_this_version() -> None:
         assert set(re.findall(r"roost[-_:](\d+\.\d+\.\d+)", file.read_text())) == {VERSION}
 
 
+def test_every_installation_takes_minio_from_a_registry_that_has_it() -> None:
+    def read(name: str) -> dict:
+        return yaml.safe_load((DEPLOY / name).read_text())
+
+    operator = read("milvus/operator/milvus.yaml")["spec"]["dependencies"]["storage"]["inCluster"]["values"]
+    charts = [read("milvus/helm/values.yaml")["minio"], operator]
+    images = {"{repository}:{tag}".format(**values["image"]) for values in charts}
+    [image] = images | {read("compose.yaml")["services"]["minio"]["image"]}
+    assert image.startswith("quay.io/minio/minio:")
+
+
 def test_bad_arguments_are_named(tmp_path: Path) -> None:
     with pytest.raises(Failed, match="unknown part: rpm"):
         run(CHECKOUT / "scripts/package", "rpm")

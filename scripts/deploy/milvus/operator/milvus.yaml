@@ -16,6 +16,12 @@ spec:
         - roost-0.roost.default.svc.cluster.local:19530
         - roost-1.roost.default.svc.cluster.local:19530
         - roost-2.roost.default.svc.cluster.local:19530
+    storage:
+      inCluster:
+        # The operator names images that Docker Hub no longer has.
+        values:
+          image: { repository: quay.io/minio/minio, tag: RELEASE.2024-12-18T13-15-44Z }
+          mcImage: { repository: quay.io/minio/mc }
   config:
     # The operator would name channels, keys and bucket after this resource. They must be those of Roost.
     msgChannel: { chanNamePrefix: { cluster: by-dev } }
