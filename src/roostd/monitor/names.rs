@@ -27,6 +27,8 @@ use super::Monitor;
 
 /// Other users of the etcd API may have many more keys with leases.
 const LEASED_KEYS_READ: usize = 4096;
+/// What nodes of Milvus 3.0.3 and later show in place of a value that they keep to themselves.
+const MASK: &str = "*****";
 const WORKER_SESSIONS: [&str; 4] = ["proxy-", "querynode-", "datanode-", "streamingnode-"];
 
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -138,39 +140,44 @@ fn folder_of_worker(key: &[u8]) -> Option<String> {
     WORKER_SESSIONS.iter().any(|role| name.starts_with(role)).then(|| format!("{meta}/session/"))
 }
 
-/// A node's settings of the store, as they are written.
+/// A node's settings of the store, as they are written. Those that it masks are unknown.
 struct NodeStore {
-    kind: String,
-    bucket: String,
-    root_path: String,
-    local_path: String,
+    kind: Option<String>,
+    bucket: Option<String>,
+    root_path: Option<String>,
+    local_path: Option<String>,
 }
 
 impl NodeStore {
     /// Asks for single keys, because their sections have the store's secrets too. A key that no file or variable sets
     /// is not shown, and has its built-in value.
     async fn ask(channel: &NodeChannel, role: WorkerRole) -> Option<Self> {
-        Some(NodeStore {
-            kind: shown(channel, role, "commonstoragetype", "remote").await?,
-            bucket: shown(channel, role, "miniobucketname", "a-bucket").await?,
-            root_path: shown(channel, role, "miniorootpath", "").await?,
-            local_path: shown(channel, role, "localstoragepath", "/var/lib/milvus/data").await?,
-        })
+        Some(NodeStore::of([
+            shown(channel, role, "commonstoragetype", "remote").await?,
+            shown(channel, role, "miniobucketname", "a-bucket").await?,
+            shown(channel, role, "miniorootpath", "").await?,
+            shown(channel, role, "localstoragepath", "/var/lib/milvus/data").await?,
+        ]))
+    }
+
+    fn of(shown: [String; 4]) -> Self {
+        let [kind, bucket, root_path, local_path] = shown.map(|value| Some(value).filter(|value| value != MASK));
+        NodeStore { kind, bucket, root_path, local_path }
     }
 
     fn mismatches(&self, ours: &ObjectStorage) -> Vec<NameMismatch> {
         // All other kinds are the same store.
-        let is_local = self.kind == StorageKind::Local.name();
-        if is_local != (ours.kind == StorageKind::Local) {
-            return vec![NameMismatch::new("common.storageType", &self.kind, "object_storage.kind", ours.kind.name())];
+        let is_local = ours.kind == StorageKind::Local;
+        if let Some(kind) = self.kind.as_ref().filter(|kind| (*kind == StorageKind::Local.name()) != is_local) {
+            return vec![NameMismatch::new("common.storageType", kind, "object_storage.kind", ours.kind.name())];
         }
         let mut found = Vec::new();
-        if !is_local && self.bucket != ours.bucket {
-            found.push(NameMismatch::new("minio.bucketName", &self.bucket, "object_storage.bucket", &ours.bucket));
+        if let Some(bucket) = self.bucket.as_ref().filter(|bucket| !is_local && **bucket != ours.bucket) {
+            found.push(NameMismatch::new("minio.bucketName", bucket, "object_storage.bucket", &ours.bucket));
         }
         let (key, root) =
             if is_local { ("localStorage.path", &self.local_path) } else { ("minio.rootPath", &self.root_path) };
-        if !ours.has_root(root) {
+        if let Some(root) = root.as_ref().filter(|root| !ours.has_root(root)) {
             found.push(NameMismatch::new(key, root, "object_storage.root_path", &ours.root_path));
         }
         found
@@ -204,9 +211,12 @@ mod tests {
             (&remote, ["local", "a-bucket", "files", "/data"], "common.storageType"),
             (&local, ["local", "other", "other", "/data/"], ""),
             (&local, ["local", "a-bucket", "data", "/other"], "localStorage.path"),
+            (&remote, ["remote", MASK, MASK, "/cache"], ""),
+            (&remote, [MASK, "other", MASK, MASK], "minio.bucketName"),
+            (&local, [MASK; 4], ""),
+            (&local, ["remote", MASK, MASK, MASK], "common.storageType"),
         ] {
-            let [kind, bucket, root_path, local_path] = theirs.map(str::to_owned);
-            let found = NodeStore { kind, bucket, root_path, local_path }.mismatches(ours);
+            let found = NodeStore::of(theirs.map(str::to_owned)).mismatches(ours);
             assert_eq!(Vec::from_iter(found.iter().map(|one| one.key)).join(" "), differing);
         }
     }

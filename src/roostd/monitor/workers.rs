@@ -35,31 +35,32 @@ impl Monitor {
         let report = self.operations.worker_infos(asked).await;
         let amount = |key: &str| report["hardware_infos"][key].as_f64().unwrap_or(0.0);
         let percent = amount("memory_usage") / amount("memory").max(1.0) * 100.0;
-        let fault = if report["has_error"] == true {
+        let faults = if report["has_error"] == true {
             let error = report["error_reason"].as_str().unwrap_or_default().to_owned();
             // If the node has answered before, another cluster's process has taken its address.
             let is_new = !self.watch.roster.lock().answered_ms.contains_key(&named.id);
             let misnamed = self.cluster_mismatch(&error).filter(|_| is_new).map(|one| WorkerFault::Misnamed(vec![one]));
-            misnamed.or(Some(WorkerFault::Silent { error }))
+            vec![misnamed.unwrap_or(WorkerFault::Silent { error })]
         } else {
             self.watch.roster.lock().answered_ms.insert(named.id, now_ms());
             let mismatches = self.store_mismatches(asked).await.filter(|found| !found.is_empty());
-            mismatches.map(WorkerFault::Misnamed).or_else(|| self.weakness(named, asked, percent))
+            mismatches.map(WorkerFault::Misnamed).into_iter().chain(self.weaknesses(named, asked, percent)).collect()
         };
-        let (state, message) = verdict(fault.as_ref(), percent);
+        let (state, message) = verdict(&faults, percent);
         let name = format!("{}-{}", role_name(named.role()), named.id);
-        let finding = fault.map(|fault| Finding::Worker { roles, fault });
-        Some(Outcome::new(state, message, finding).of("node", &name, began.elapsed()))
+        let findings = faults.into_iter().map(|fault| Finding::Worker { roles: roles.clone(), fault });
+        Some(Outcome::new(state, message, findings).of("node", &name, began.elapsed()))
     }
 
-    /// Returns what is wrong with a node that answers.
-    fn weakness(&self, named: &Worker, asked: &Worker, percent: f64) -> Option<WorkerFault> {
-        match self.unsupported(named) {
+    /// Returns all that is wrong with a node that answers.
+    fn weaknesses(&self, named: &Worker, asked: &Worker, percent: f64) -> impl Iterator<Item = WorkerFault> {
+        // A node of an unsupported version is drained for that reason.
+        let withdrawal = match self.unsupported(named) {
             Some(complaint) => Some(WorkerFault::Unsupported { complaint }),
             None if asked.draining => Some(WorkerFault::Draining),
-            None if asked.frozen => Some(WorkerFault::Frozen),
-            None => (percent > MEMORY_HIGH_PERCENT).then_some(WorkerFault::Memory { percent }),
-        }
+            None => asked.frozen.then_some(WorkerFault::Frozen),
+        };
+        withdrawal.into_iter().chain((percent > MEMORY_HIGH_PERCENT).then_some(WorkerFault::Memory { percent }))
     }
 
     /// Returns what is wrong with the node's version. A Milvus that uses this cluster only as its etcd may have any.
@@ -71,18 +72,20 @@ impl Monitor {
     }
 }
 
-fn verdict(fault: Option<&WorkerFault>, percent: f64) -> (State, String) {
+fn verdict(faults: &[WorkerFault], percent: f64) -> (State, String) {
     let usage = format!("it answers, and uses {percent:.0}% of its memory");
-    match fault {
-        None => (State::Healthy, usage),
-        Some(WorkerFault::Memory { .. }) => (State::Degraded, usage),
-        Some(WorkerFault::Silent { error }) => (State::Unhealthy, error.clone()),
-        Some(WorkerFault::Unsupported { complaint }) => (State::Degraded, complaint.clone()),
-        Some(WorkerFault::Misnamed(found)) => {
-            (State::Degraded, Vec::from_iter(found.iter().map(|one| format!("its {one}"))).join("; "))
-        }
-        Some(WorkerFault::Draining) => (State::Degraded, "it is draining".to_owned()),
-        Some(WorkerFault::Frozen) => (State::Degraded, "it is frozen".to_owned()),
+    let sentence = |fault: &WorkerFault| match fault {
+        WorkerFault::Memory { .. } => usage.clone(),
+        WorkerFault::Silent { error } => error.clone(),
+        WorkerFault::Unsupported { complaint } => complaint.clone(),
+        WorkerFault::Misnamed(found) => Vec::from_iter(found.iter().map(|one| format!("its {one}"))).join("; "),
+        WorkerFault::Draining => "it is draining".to_owned(),
+        WorkerFault::Frozen => "it is frozen".to_owned(),
+    };
+    match faults {
+        [] => (State::Healthy, usage),
+        [WorkerFault::Silent { error }] => (State::Unhealthy, error.clone()),
+        _ => (State::Degraded, Vec::from_iter(faults.iter().map(sentence)).join("; ")),
     }
 }
 
