@@ -23,9 +23,12 @@ x-milvus: &milvus
   profiles: [imported]
   security_opt: ["seccomp:unconfined"]
   volumes: [*data, *settings]
+  # With a local store, Milvus 2.6 keeps scalar and text indexes below this folder, which all processes must share.
+  working_dir: /var/lib/milvus/data
   depends_on:
     roost: { condition: service_healthy }
   environment:
+    MILVUSCONF: /milvus/configs
     ETCD_USE_EMBED: "false"
     ETCD_ENDPOINTS: roost:19530
     ETCD_AUTH_ENABLED: "true"
@@ -42,7 +45,8 @@ services:
     image: roost:0.5.0
     pull_policy: never # it comes from docker load
     hostname: roost
-    user: "0:0" # Milvus' files belong to root, and Roost deletes the unused ones
+    # Roost writes backups among Milvus' files, and deletes the unused ones. Milvus 2.6 runs as root, and 3.0 does not.
+    user: ${MILVUS_OWNER:-0:0}
     read_only: true
     tmpfs: [/tmp]
     cap_drop: [ALL]
@@ -90,7 +94,7 @@ services:
     command: milvus run standalone
     ports: *ports
     depends_on: [etcd]
-    environment: { ETCD_USE_EMBED: "false", ETCD_ENDPOINTS: "etcd:2379" }
+    environment: { MILVUSCONF: /milvus/configs, ETCD_USE_EMBED: "false", ETCD_ENDPOINTS: "etcd:2379" }
 
 networks:
   default: { name: milvus, external: true }

@@ -67,6 +67,12 @@ def test_default_backups_give_way_and_do_not_reach_old_pods(chart: Path, value: 
     assert "store" not in objects["ConfigMap/roost"]["data"]["roost.yaml"]
 
 
+def test_the_ids_can_be_left_to_the_platform(chart: Path) -> None:
+    objects = render(chart, *(f"--set=podSecurityContext.{key}=null" for key in ("runAsUser", "runAsGroup", "fsGroup")))
+    for name in ("StatefulSet/roost", "Deployment/roost-rollout"):
+        assert "65532" not in str(objects[name])
+
+
 def test_an_existing_secret_is_mounted_and_none_is_made(chart: Path) -> None:
     objects = render(chart, "--set=existingSecret=mine")
     assert not [name for name in objects if name.startswith("Secret/")]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from programs import CHECKOUT, DEPLOY, VERSION, Failed, run
+from programs import CHECKOUT, DEPLOY, VERSION, Failed, Json, run
 
 
 def test_all_files_have_checksums(dist: Path) -> None:
@@ -23,8 +23,8 @@ def test_sources_and_manual_name_this_version() -> None:
 
 
 def test_every_installation_takes_minio_from_a_registry_that_has_it() -> None:
-    def read(name: str) -> dict:
-        return yaml.safe_load((DEPLOY / name).read_text())
+    def read(name: str) -> Json:
+        return dict(yaml.safe_load((DEPLOY / name).read_text()))
 
     operator = read("milvus/operator/milvus.yaml")["spec"]["dependencies"]["storage"]["inCluster"]["values"]
     charts = [read("milvus/helm/values.yaml")["minio"], operator]

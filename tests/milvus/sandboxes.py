@@ -21,6 +21,7 @@ class Service:
     probe: tuple[int, str]  # the port and the path that answer once it is ready
     environment: dict[str, str] = field(default_factory=dict)
     mounts: dict[str, Path] = field(default_factory=dict)  # by their targets, outer ones first
+    working_folder: str = WORKING_FOLDER
 
 
 def ip(*commands: str, inside: Sequence[str] = ()) -> None:
@@ -61,7 +62,8 @@ class Sandboxes:
         mounts = {str(folder): folder for folder in shared} | {"/etc/hosts": self._hosts} | service.mounts
         script = [mounting(source, root / target.lstrip("/")) for target, source in mounts.items()]
         script.append(f"hostname {name}")
-        script.append(shlex.join(["exec", "unshare", f"--root={root}", f"--wd={WORKING_FOLDER}", *service.command]))
+        entering = ["exec", "unshare", f"--root={root}", f"--wd={service.working_folder}"]
+        script.append(shlex.join([*entering, *service.command]))
         command = [*in_network_of(name), "unshare", "--mount", "--uts", "sh", "-ec", "\n".join(script)]
         address = self.addresses[name]
         process = Process(root.parent, command, service.environment, lambda: answers(*service.probe, address))

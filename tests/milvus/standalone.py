@@ -127,7 +127,8 @@ class Standalone:
     def _start_service(self, name: str, service: Any) -> Process:
         mounts = {volume["target"]: Path(volume["source"]) for volume in service["volumes"]}
         if service["image"].startswith("milvusdb/"):
-            return self._start_milvus(name, service["command"], service["environment"], mounts)
+            folder = service["working_dir"]
+            return self._start_milvus(name, service["command"], service["environment"], mounts, folder)
         if name == "etcd":
             return self.sandboxes.start(name, Service(service["command"], ETCD_HEALTH, {}, mounts))
         image = json.loads((DEPLOY / "image/config.json").read_text())
@@ -139,9 +140,9 @@ class Standalone:
         return self.sandboxes.start(name, Service(command, (9091, "/readyz"), variables, mounts))
 
     def _start_milvus(
-        self, name: str, command: list[str], variables: dict[str, str], mounts: dict[str, Path]
+        self, name: str, command: list[str], variables: dict[str, str], mounts: dict[str, Path], folder: str = "/milvus"
     ) -> Process:
         image = {"LD_LIBRARY_PATH": self._milvus.libraries, "AWS_EC2_METADATA_DISABLED": "true"}
         mounts = {"/milvus/configs": self.home / "configs"} | mounts
         command = [str(self._milvus.program), *command[1:]]
-        return self.sandboxes.start(name, Service(command, HEALTH, image | variables, mounts))
+        return self.sandboxes.start(name, Service(command, HEALTH, image | variables, mounts, folder))

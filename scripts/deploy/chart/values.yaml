@@ -113,6 +113,7 @@ serviceAccount:
   # For an identity at the object store, such as eks.amazonaws.com/role-arn.
   annotations: {}
 
+# OpenShift chooses the ids itself: there, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
