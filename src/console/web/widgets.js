@@ -40,9 +40,15 @@ export function when({ data, error }, draw) {
   return h(`div.${error ? "outdated" : ""}`, {}, h("div", {}, warning), draw(data));
 }
 
+/** Messages put commands between backticks. @param {Child} message @returns {Child} */
+export function withCode(message) {
+  if (typeof message !== "string") return message;
+  return message.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", {}, part) : part));
+}
+
 /** @param {Children} text */
 export function notice(...text) {
-  return h("p.notice", {}, icon("warn"), h("span", {}, text));
+  return h("p.notice", {}, icon("warn"), h("span", {}, text.map(withCode)));
 }
 
 /** @param {Children} text */
@@ -126,7 +132,7 @@ export function detail(...text) {
 
 /** @param {string | null | undefined} text */
 export function failure(text) {
-  return text ? h("span.failure", {}, text) : null;
+  return text ? h("span.failure", {}, withCode(text)) : null;
 }
 
 /** @param {string} database @param {string} name */

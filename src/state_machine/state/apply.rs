@@ -125,7 +125,7 @@ fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> i
     let reply = ctx.resolve(mark, outcome)?;
     match reply {
         Reply::Rejected(_) => ctx.events.truncate(before),
-        _ => journal::follow(ctx, before)?,
+        _ => journal::follow(ctx, command, before)?,
     }
     Ok(reply)
 }

@@ -10,13 +10,15 @@ use super::context::CommandContext;
 use super::event::Event;
 use super::limits::scaled;
 use super::tables::{JOURNAL, JOURNAL_HEAD};
-use super::worker;
+use super::{Command, worker};
 use crate::pb::{monitor, store};
 
 /// The first apply version that writes events.
 const SINCE: u32 = 9;
 /// The first apply version that writes events about settings.
 const SETTINGS_SINCE: u32 = 10;
+/// The first apply version in which a collection does not count as altered when the WAL has taken a message about it.
+const QUIET_DELIVERIES_SINCE: u32 = 12;
 /// The number of events that are stored.
 pub const KEPT: u64 = 65_536;
 
@@ -122,13 +124,15 @@ pub fn page(read: &dyn Read, after: u64, limit: usize) -> io::Result<Vec<monitor
 
 /// Writes the events that follow from a command's changes, which start at index `before`. Commands about segments and
 /// channels write theirs directly, because their changes do not name them.
-pub(super) fn follow(ctx: &mut CommandContext<'_, '_>, before: usize) -> io::Result<()> {
+pub(super) fn follow(ctx: &mut CommandContext<'_, '_>, command: &Command, before: usize) -> io::Result<()> {
+    let is_delivery = matches!(command, Command::Broadcast(_)) && ctx.apply_version >= QUIET_DELIVERIES_SINCE;
     for at in before..ctx.events.len() {
         let draft = match &ctx.events[at] {
             Event::WorkerChanged { id } => Some(of_node(ctx, *id)?),
             Event::SettingChanged { name, is_set } if ctx.apply_version >= SETTINGS_SINCE => {
                 Some(event(SETTING, if *is_set { "set" } else { "unset" }, name))
             }
+            Event::CollectionAltered { .. } if is_delivery => None,
             change => of_catalogue(change),
         };
         draft.map_or(Ok(()), |draft| draft.write(ctx))?;

@@ -31,7 +31,7 @@ function list(page) {
   const rows = table(page.collections, filter("match") ? "No name matches." : "There is no collection yet.", [
     ["Name", nameOf, "wide"],
     ["State", (one) => (one.dropped ? pill("plain", "Dropped") : loadState(one.load_percent))],
-    ["Rows", (one) => count(one.rows), "number"],
+    ["Saved rows", (one) => count(one.rows), "number"],
     ["Segments", (one) => count(one.segments), "number"],
     ["Size", (one) => bytes(one.data_bytes + one.index_bytes), "number"],
     ["Id", (one) => mono(one.id), "number"],

@@ -61,9 +61,17 @@ function replicaRows({ database, name, load_percent, virtual_channels: shards })
       return holders(data.channels.find(isHere), data.segments.filter(isHere));
     };
     const group = replica.group === "__default_resource_group" ? "default" : replica.group;
-    return row(`Replica ${at + 1}`, `${counted(replica.nodes.length, "query node")}, group ${group}`, shards.map(cell));
+    return row(`Replica ${at + 1}`, `${members(replica)}, group ${group}`, shards.map(cell));
   };
   return replicas.map(replicaRow);
+}
+
+/** The query node inside a streaming node counts as that, as on the other pages. @param {Replica} replica */
+function members({ nodes }) {
+  const registered = read("node list", { options: { stale: true } }).data?.nodes;
+  if (!registered) return counted(nodes.length, "node");
+  const streaming = registered.filter((one) => one.role === "streamingnode" && nodes.includes(one.id)).length;
+  return `${counted(nodes.length - streaming, "query node")}, ${counted(streaming, "streaming node")}`;
 }
 
 /** @param {Placement | undefined} delegator @param {Placement[]} segments */

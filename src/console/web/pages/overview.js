@@ -7,7 +7,7 @@ import { bytes, clock, count, counted, duration, sentence, short, sum } from "..
 import { icon } from "../icons.js";
 import { read } from "../live.js";
 import { href } from "../route.js";
-import { card, collectionLink, commandLine, empty, pill, sideBySide, tiles, when } from "../widgets.js";
+import { card, collectionLink, commandLine, empty, pill, sideBySide, tiles, when, withCode } from "../widgets.js";
 import { rateChart, recentCalls } from "./calls.js";
 import { timeline } from "./events.js";
 import { processes } from "./nodes.js";
@@ -85,14 +85,9 @@ function problem(one, same) {
   );
 }
 
-/** Messages put commands between backticks. @param {string} text */
+/** @param {string} text */
 function prose(text) {
-  const parts = sentence(text).split(/`([^`]+)`/);
-  return h(
-    "p",
-    {},
-    parts.map((part, at) => (at % 2 ? h("code", {}, part) : part)),
-  );
+  return h("p", {}, withCode(sentence(text)));
 }
 
 function figures() {
@@ -109,7 +104,7 @@ function figures() {
     [
       "Collections",
       total && count(total.collections),
-      total ? counted(total.rows, "row", short) : unknown,
+      total ? counted(total.rows, "saved row", short) : unknown,
       href("collections"),
     ],
     [

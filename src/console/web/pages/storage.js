@@ -21,6 +21,7 @@ import {
   table,
   tiles,
   when,
+  withCode,
 } from "../widgets.js";
 import { nameOf, PAGE_ROWS, storedPage } from "./collections.js";
 
@@ -90,7 +91,7 @@ function list(page) {
 
 /** @param {Stored} one */
 function due({ garbage_due_ms: dueMs, garbage_waits_for: obstacle }) {
-  if (obstacle) return sentence(obstacle);
+  if (obstacle) return withCode(sentence(obstacle));
   if (dueMs === null) return "–";
   return dueMs > now() ? moment(dueMs) : "with the next run";
 }

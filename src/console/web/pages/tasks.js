@@ -19,6 +19,7 @@ import {
   progress,
   table,
   when,
+  withCode,
 } from "../widgets.js";
 import { indexTable } from "./collection.js";
 import { restores } from "./snapshots.js";
@@ -57,7 +58,7 @@ function taskTable(page) {
     ["Collection", collectionOf],
     ["State", taskState],
     ["Since", (task) => moment(task.created_ms ?? task.started_ms)],
-    ["Why", (task) => [sentence(task.waits_for), task.error && detail(failure(task.error))], "wide"],
+    ["Why", (task) => [withCode(sentence(task.waits_for)), task.error && detail(failure(task.error))], "wide"],
     ["Actions", (task) => task.node !== null && cancel(task), "actions"],
   ]);
   return [rows, continuation("tasks", page.next)];
