@@ -183,7 +183,7 @@ async fn names_are_managed_by_their_nouns() {
     );
     assert_eq!(books["virtual_channels"].as_array().unwrap().len(), 1);
     let key = &books["fields"][0];
-    assert_keys(key, &["name", "id", "type", "element_type", "attributes", "params", "default"]);
+    assert_keys(key, &["name", "id", "type", "element_type", "attributes", "params", "default", "description"]);
     assert_eq!((&key["type"], &key["attributes"][0]), (&"Int64".into(), &"primary key".into()));
     let text = cluster.ctl(&["collection", "describe", "books"]).await.ok().stdout;
     assert!(text.contains("aliases:           tomes\n"), "{text}");

@@ -26,8 +26,10 @@ JSON: {\"name\", \"id\", \"database\", \"database_id\", \"description\", \"alias
   \"consistency\", \"dynamic_field\": bool, \"schema_version\", \"created_timestamp\", \"updated_timestamp\",
   \"properties\": {key: value}, \"virtual_channels\": [name], \"physical_channels\": [name],
   \"fields\": [{\"name\", \"id\", \"type\", \"element_type\": or null, \"attributes\": [text],
-    \"params\": {key: value}, \"default\": or null}],
-  \"functions\": [{\"name\", \"id\", \"type\", \"inputs\": [name], \"outputs\": [name], \"params\": {key: value}}]}
+    \"params\": {key: value}, \"default\": or null, \"description\"}],
+  \"structs\": [{\"name\", \"description\", \"params\": {key: value}}] if there are any,
+  \"functions\": [{\"name\", \"id\", \"type\", \"inputs\": [name], \"outputs\": [name], \"params\": {key: value},
+    \"description\"}]}
 The schema includes system fields. A field of a struct is named STRUCT.FIELD.";
 const DONE_JSON: &str = "JSON: {\"kind\": \"collection\", \"name\", \"done\"}";
 

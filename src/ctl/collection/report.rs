@@ -37,7 +37,17 @@ pub struct Collection {
     virtual_channels: Vec<String>,
     physical_channels: Vec<String>,
     fields: Vec<Field>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    structs: Vec<StructField>,
     functions: Vec<Function>,
+}
+
+/// What a struct field has besides its members, which are among the fields.
+#[derive(Debug, Serialize)]
+struct StructField {
+    name: String,
+    description: String,
+    params: BTreeMap<String, String>,
 }
 
 #[derive(Debug, PartialEq, Serialize)]
@@ -50,6 +60,7 @@ struct Field {
     attributes: Vec<&'static str>,
     params: BTreeMap<String, String>,
     default: Option<Value>,
+    description: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -61,6 +72,7 @@ struct Function {
     inputs: Vec<String>,
     outputs: Vec<String>,
     params: BTreeMap<String, String>,
+    description: String,
 }
 
 impl From<InspectCollectionResponse> for Collection {
@@ -70,9 +82,12 @@ impl From<InspectCollectionResponse> for Collection {
         let consistency = found.consistency_level().as_str_name();
         let schema = found.schema.unwrap_or_default();
         let mut fields: Vec<Field> = schema.fields.into_iter().map(|field| Field::new("", field)).collect();
+        let mut structs = Vec::new();
         for parent in schema.struct_array_fields {
             let prefix = format!("{}.", parent.name);
             fields.extend(parent.fields.into_iter().map(|field| Field::new(&prefix, field)));
+            let params = property::map(parent.type_params);
+            structs.push(StructField { name: parent.name, description: parent.description, params });
         }
         Collection {
             name: found.collection_name,
@@ -98,6 +113,7 @@ impl From<InspectCollectionResponse> for Collection {
             virtual_channels: found.virtual_channel_names,
             physical_channels: found.physical_channel_names,
             fields,
+            structs,
             functions: schema.functions.into_iter().map(Function::from).collect(),
         }
     }
@@ -135,6 +151,7 @@ impl Field {
             attributes: attributes.into_iter().filter_map(|(name, has)| has.then_some(name)).collect(),
             params: property::map(field.type_params),
             default: field.default_value.as_ref().and_then(schema_file::shown_default),
+            description: field.description,
         }
     }
 }
@@ -142,9 +159,9 @@ impl Field {
 impl From<FunctionSchema> for Function {
     fn from(function: FunctionSchema) -> Self {
         let kind = function.r#type().as_str_name();
-        let FunctionSchema { name, id, input_field_names, output_field_names, params, .. } = function;
+        let FunctionSchema { name, id, input_field_names, output_field_names, params, description, .. } = function;
         let (inputs, outputs, params) = (input_field_names, output_field_names, property::map(params));
-        Function { name, id, kind, inputs, outputs, params }
+        Function { name, id, kind, inputs, outputs, params, description }
     }
 }
 
@@ -239,5 +256,27 @@ mod tests {
         assert!(text.contains("\n0      v     FloatVector  -                     dim=8\n"), "{text}");
         assert!(text.contains("aliases:           -\n"), "{text}");
         assert!(text.contains("revision:          7\n") && text.contains("100 %, 2 replicas\n"), "{text}");
+    }
+
+    #[test]
+    fn a_description_declares_the_same_schema_again() {
+        let read = |text: &str| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), text).unwrap();
+            schema_file::read(file.path(), "books").unwrap().schema
+        };
+        let declared = read(
+            r#"{"description": "all", "fields": [
+                {"name": "id", "type": "Int64", "attributes": ["primary key"], "description": "the ISBN"},
+                {"name": "title", "type": "VarChar", "max_length": 9, "enable_analyzer": true},
+                {"name": "words", "type": "SparseFloatVector", "attributes": ["function output"]},
+                {"name": "pages", "description": "in order", "max_capacity": 4, "mmap.enabled": true,
+                    "fields": [{"name": "v", "type": "FloatVector", "dim": 8, "description": "of a page"}]}],
+            "functions": [{"name": "f", "type": "BM25", "inputs": ["title"], "outputs": ["words"],
+                "description": "x"}]}"#,
+        );
+        let description = Some(DescribeCollectionResponse { schema: Some(declared.clone()), ..Default::default() });
+        let shown = Collection::from(InspectCollectionResponse { description, ..Default::default() });
+        assert_eq!(read(&serde_json::to_string(&shown).unwrap()), declared);
     }
 }

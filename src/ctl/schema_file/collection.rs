@@ -29,8 +29,8 @@ const KEYS: [Names; 14] = [
     "schema",
     "params",
 ];
-const RARE_KEYS: [Names; 7] =
-    ["name|collection_name", "id|collection_id", "data", "code", "enable_namespace", "aliases", "indexes"];
+const RARE_KEYS: [Names; 8] =
+    ["structs", "name|collection_name", "id|collection_id", "data", "code", "enable_namespace", "aliases", "indexes"];
 /// The properties that REST has in `params`.
 const PROPERTIES: [Names; 8] = [
     "collection.ttl.seconds|ttlSeconds",
@@ -178,6 +178,11 @@ impl Reader<'_> {
             "struct_fields" => {
                 for item in entry.items("field")? {
                     field::add(&mut declared.schema, item, self.remarks)?;
+                }
+            }
+            "structs" => {
+                for item in entry.items("struct")? {
+                    field::complete_struct(&mut declared.schema, &item, self.remarks)?;
                 }
             }
             "shards" => declared.shards = Some(entry.integer()?.try_into().map_err(|_| entry.says("too many"))?),

@@ -87,6 +87,17 @@ pub fn add(schema: &mut CollectionSchema, entry: Entry, remarks: &mut Remarks) -
     Ok(())
 }
 
+/// Adds what a description says about a struct field itself, whose members it lists among the fields.
+pub fn complete_struct(schema: &mut CollectionSchema, entry: &Entry, remarks: &mut Remarks) -> Result<(), String> {
+    let found = entry.object(&["name", "description", "params"], &[], remarks)?;
+    let name = required(&found, "name", entry)?.text()?;
+    let parent = schema.struct_array_fields.iter_mut().find(|own| own.name == name);
+    let parent = parent.ok_or_else(|| entry.says("no field is a member of it"))?;
+    parent.description = text_or_empty(&found, "description")?;
+    parent.type_params = property::pairs(params(entry, &found, remarks)?);
+    Ok(())
+}
+
 fn add_member(structs: &mut Vec<StructArrayFieldSchema>, parent: &str, member: FieldSchema) {
     match structs.iter_mut().find(|own| own.name == parent) {
         Some(found) => found.fields.push(member),
