@@ -12,6 +12,8 @@
 //! An expression has no loops, so its length bounds its cost. An expression that does not evaluate to true or false
 //! counts as false.
 
+mod parts;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -28,6 +30,8 @@ const DEPTH_MAX: usize = 32;
 /// The parser's own limit must let every chain of operators pass that `check` accepts, because grants store them.
 const PARSER_DEPTH_MAX: u16 = 130;
 const DAY_S: u64 = 86_400;
+const EXAMPLE: ConditionContext<'static> =
+    ConditionContext { user: "a", database: "b", collection: "c", address: "::1", at: UNIX_EPOCH };
 
 /// The reason why an expression is not a valid condition.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,6 +46,8 @@ pub enum Error {
     Variable(String),
     #[error("loops (all, exists, map, filter) are not allowed in conditions")]
     Loop,
+    #[error("{0}")]
+    Mismatch(String),
     #[error("does not evaluate to true or false: {0}")]
     NotBool(String),
 }
@@ -69,8 +75,14 @@ pub struct ConditionContext<'a> {
 }
 
 impl Condition {
-    /// Compiles an expression and evaluates it once with example values, so that a condition that can never hold is
-    /// rejected when it is set.
+    /// Compiles a condition that is about to be set, and rejects one with a part that can never work.
+    pub fn compile_new(source: &str) -> Result<Condition, Error> {
+        let condition = Condition::compile(source)?;
+        parts::check(&condition.program, &context(&EXAMPLE))?;
+        Ok(condition)
+    }
+
+    /// Compiles an expression and evaluates it once with example values. Stored conditions must go on passing.
     pub fn compile(source: &str) -> Result<Condition, Error> {
         if source.len() > MAX_CONDITION_BYTES {
             return Err(Error::Long);
@@ -95,8 +107,7 @@ impl Condition {
             return Err(Error::Variable(name));
         }
         let condition = Condition { source: source.into(), program };
-        let example = ConditionContext { user: "a", database: "b", collection: "c", address: "::1", at: UNIX_EPOCH };
-        match condition.evaluate(&example) {
+        match condition.evaluate(&EXAMPLE) {
             Ok(Value::Bool(_)) => Ok(condition),
             Ok(other) => Err(Error::NotBool(format!("{other:?}"))),
             Err(why) => Err(Error::NotBool(why)),
@@ -195,7 +206,7 @@ mod tests {
     const AT_S: u64 = 1_700_000_000;
 
     fn holds(source: &str) -> bool {
-        let condition = Condition::compile(source).unwrap_or_else(|error| panic!("{source}: {error}"));
+        let condition = Condition::compile_new(source).unwrap_or_else(|error| panic!("{source}: {error}"));
         assert_eq!(condition.source(), source);
         condition.holds(&ConditionContext {
             user: "alice",
@@ -246,6 +257,28 @@ mod tests {
         assert!(Condition::compile(&vec!["!(user == 'a')"; DEPTH_MAX - 1].join("||")).is_ok());
     }
 
+    #[test]
+    fn a_part_that_can_never_work_is_rejected_unless_it_is_stored() {
+        for (source, cause) in [
+            ("address.startsWith('10.') && collection.matches('^b')", "matches"),
+            ("user == 'a' || user.nonsense()", "nonsense"),
+            ("user == 'x' && weekday > '5'", "weekday is a number"),
+            ("user == 'x' && collection", "true or false"),
+            ("user == 'x' ? user + 1 == 2 : true", "true or false"),
+            ("weekday in ['Sat', 'Sun']", "weekday is a number"),
+            ("weekday == 0", "weekday is a number"),
+            ("'8:00' <= time", "time is a text"),
+            ("address != '10.0.0.0/8'", "address is one IP address"),
+            ("user == 7", "user is a text"),
+        ] {
+            assert!(Condition::compile(source).is_ok(), "{source}");
+            let refusal = Condition::compile_new(source).unwrap_err().to_string();
+            assert!(refusal.contains(cause), "{source}: {refusal}");
+        }
+        assert!(holds("user in {'alice': 1} && {'alice': 1}[user] == 1"), "only some values fail");
+        assert!(holds("weekday > 0 && time < '24:00' && time >= '08' && address == '10.1.2.3'"));
+    }
+
     /// Nodes compile conditions on runtime threads, where a stack overflow ends the process.
     #[test]
     fn chains_as_long_as_a_condition_may_be_fit_a_threads_stack() {
@@ -262,7 +295,7 @@ mod tests {
                 let refused = Condition::compile(&format!("{first}{}{last}", repeated.repeat(times))).unwrap_err();
                 assert_eq!(refused, Error::Deep, "{repeated}");
             }
-            assert!(Condition::compile(&format!("1{} == 121", "+1".repeat(120))).is_ok());
+            assert!(Condition::compile_new(&format!("1{} == 121", "+1".repeat(120))).is_ok());
             assert!(holds(&format!("true{}", "&&true".repeat(150))));
         });
         assert!(compiled.is_ok());
@@ -271,7 +304,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_text_is_a_condition_or_refused(source in "[a-z0-9'\"()\\[\\]{}!&|=<>+.?: -]{0,80}") {
-            let _ = Condition::compile(&source);
+            let _ = Condition::compile_new(&source);
         }
     }
 }

@@ -76,7 +76,7 @@ impl GrantService {
         let key = key_of(grant)?;
         if !condition.is_empty() {
             let refused = |error| Rejection::invalid(format!("the condition is refused: {error}"));
-            Condition::compile(&condition).map_err(refused)?;
+            Condition::compile_new(&condition).map_err(refused)?;
         }
         self.accounts.propose(call, AccessCommand::SetCondition(SetCondition { key, condition })).await?;
         Ok(SetConditionResponse {})
