@@ -112,6 +112,27 @@ async fn the_troubles_of_members_are_problems() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_report_shows_what_has_happened_before_the_call() {
+    let mut cluster = Cluster::start(3).await;
+    let followers = cluster.followers().await;
+    let asked = [cluster.at(followers[0]).internal];
+    let report = async || {
+        let shown = ctl::run(&asked, &["-o", "json", "problems"]).await.stdout;
+        serde_json::from_str::<serde_json::Value>(&shown).unwrap()
+    };
+    // A starved node may answer with older checks, but must then say so.
+    let is_new = |found: &serde_json::Value| found["age_ms"] == 0 && found["complete"] == true;
+    let has = |found: &serde_json::Value, kind: &str| found["problems"].to_string().contains(kind);
+    let first = soon("new checks", async || Some(report().await).filter(is_new)).await;
+    assert!(has(&first, "no_backups") && !has(&first, "member_down"), "{first}");
+
+    cluster.ctl(&["config", "set", "backup.external=true"]).await.ok();
+    cluster.node(followers[1]).kill();
+    let next = report().await;
+    assert!(!is_new(&next) || has(&next, "member_down") && !has(&next, "no_backups"), "{next}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_that_ends_and_an_open_import_are_problems() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();

@@ -3,7 +3,7 @@
 import { counted } from "./format.js";
 import { read } from "./live.js";
 
-export const problems = () => read("problems", { everyMs: 1000 });
+export const problems = () => read("problems", { options: { cached: true }, everyMs: 1000 });
 export const status = () => read("cluster status", { everyMs: 500 });
 
 /** @param {State} state @returns {Tone} */

@@ -52,7 +52,8 @@ impl Backups {
         let (book, now_ms) = shared.read(|read| Ok((backup::book(read)?, View::new(read).clock_ms()?)))?;
         let is_recent = book.count > 0 && now_ms.saturating_sub(book.success_ms) < REQUESTED_COUNTS_MS;
         let are_requested = shared.config.backup.url().is_some() && is_recent;
-        Ok(shared.schedule.is_none() && !are_requested && !shared.live.get().backup.external)
+        let are_declined = shared.live.get().backup.external || shared.config.dev;
+        Ok(shared.schedule.is_none() && !are_requested && !are_declined)
     }
 
     /// Returns the problems, and what to say if there are none. Returns `None` in a cluster without backups. Must run

@@ -21,6 +21,7 @@ mod names;
 mod onsets;
 mod problems;
 mod reports;
+mod rounds;
 mod tables;
 mod unfenced;
 mod watch;
@@ -170,15 +171,18 @@ impl monitor_server::Monitor for Monitor {
         grpc(self.health(&Call::of(&request)?, request.get_ref().all).await)
     }
 
-    async fn list_problems(&self, _: Request<ListProblemsRequest>) -> Result<Response<ListProblemsResponse>, Status> {
-        grpc(self.problems().await)
+    async fn list_problems(
+        &self,
+        request: Request<ListProblemsRequest>,
+    ) -> Result<Response<ListProblemsResponse>, Status> {
+        grpc(self.problems(&Call::of(&request)?, request.get_ref().cached).await)
     }
 
     async fn read_leader_report(
         &self,
         request: Request<ReadLeaderReportRequest>,
     ) -> Result<Response<LeaderReport>, Status> {
-        Ok(Response::new(self.leader_report(request.get_ref().watched)))
+        Ok(Response::new(self.leader_report(request.into_inner()).await))
     }
 
     async fn read_diagnostics(

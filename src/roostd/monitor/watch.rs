@@ -1,7 +1,7 @@
-//! Keeps the list of problems up to date in the background, so that calls and scrapes only read it.
+//! Keeps the list of problems up to date in the background, so that scrapes only read it.
 //!
 //! Every node asks the members itself, which needs no quorum. The leader also runs the other checks, and the other
-//! nodes fetch its report. Both happen more often while an operator watches.
+//! nodes fetch its report. Both happen more often while an operator watches, and at once when a call waits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +27,7 @@ use super::health::{Inspection, of_members};
 use super::onsets::Onsets;
 use super::problems::{self, Members, Scene};
 use super::reports::Reports;
+use super::rounds::Rounds;
 use super::workers::Roster;
 use crate::monitor::metrics::survey::Freshness;
 
@@ -50,6 +51,9 @@ const HANDOVER_WAIT: Duration = Duration::from_secs(3);
 const SETTLING: Duration = Duration::from_secs(10);
 /// A node that has just started needs one round.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
+/// How long a call waits for a new round of each loop. A process that hangs makes rounds slower than that.
+const FRESH_WAIT: Duration = Duration::from_secs(3);
+const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PROBLEMS_MAX: usize = 50;
 
 struct Pace<T> {
@@ -75,6 +79,8 @@ pub(super) struct Watch {
     pub roster: Mutex<Roster>,
     asked: Mutex<Option<Instant>>,
     reports: Mutex<Reports>,
+    member_rounds: Rounds,
+    leader_rounds: Rounds,
 }
 
 impl Watch {
@@ -86,11 +92,17 @@ impl Watch {
         if self.is_watched() { pace.watched } else { pace.idle }
     }
 
-    /// The pause shortens as soon as an operator watches.
-    async fn rest(&self, pause: impl Fn() -> Duration) {
+    /// The pause shortens as soon as an operator watches, and to `least` when a call waits.
+    async fn rest(&self, rounds: &Rounds, least: Duration, pause: impl Fn() -> Duration) {
         let began = tokio::time::Instant::now();
-        while began.elapsed() < pause() {
-            sleep(TICK).await;
+        let pausing = async {
+            while began.elapsed() < pause().max(least) {
+                sleep(TICK).await;
+            }
+        };
+        tokio::select! {
+            () = pausing => {}
+            () = rounds.wanted_after(least) => {}
         }
     }
 
@@ -105,20 +117,26 @@ impl Watch {
             return;
         }
         let problems = vec![problems::unchecked_cluster(&error.to_string(), since_ms)];
-        let report = LeaderReport { checked_ms, problems, checks: Vec::new(), partial: true, term };
+        let report = LeaderReport { checked_ms, problems, checks: Vec::new(), partial: true, term, fresh: false };
         self.reports.lock().write(report, Instant::now());
     }
 }
 
 impl Monitor {
-    pub(super) async fn problems(&self) -> Result<ListProblemsResponse, CallError> {
+    pub(super) async fn problems(&self, call: &Call, is_cached: bool) -> Result<ListProblemsResponse, CallError> {
         *self.watch.asked.lock() = Some(Instant::now());
+        let wait = FRESH_WAIT.min(call.deadline.saturating_duration_since(Instant::now()) / 3);
+        // The round of the members puts the leader's report into the picture, so it comes second.
+        let has_new_report = !is_cached && self.renew_report(wait).await;
+        let has_new_members = !is_cached && self.watch.member_rounds.next(wait).await;
         let mut pictures = self.watch.picture.subscribe();
         let first = timeout(FIRST_WAIT, pictures.wait_for(Option::is_some)).await;
         let unchecked = || Rejection::Internal { detail: "this node has not checked the members yet".to_owned() };
         let picture = first.ok().and_then(|found| found.ok()?.clone()).ok_or_else(unchecked)?;
         let state = picture.problems.iter().map(|problem| State::named(&problem.state)).max();
+        let is_fresh = has_new_members && (has_new_report || !picture.is_complete);
         Ok(ListProblemsResponse {
+            age_ms: if is_fresh { 0 } else { now_ms().saturating_sub(picture.checked_ms).max(1) },
             state: state.unwrap_or(State::Healthy).name().to_owned(),
             node: self.replica.node_id(),
             complete: picture.is_complete,
@@ -128,11 +146,29 @@ impl Monitor {
         })
     }
 
-    pub(super) fn leader_report(&self, is_watched: bool) -> LeaderReport {
-        if is_watched {
+    /// Returns whether this node has got a report of checks that began after this call.
+    async fn renew_report(&self, wait: Duration) -> bool {
+        let leader = self.replica.leadership().borrow().leader;
+        match leader.filter(|_| !self.readiness.without_quorum()) {
+            None => false,
+            Some(leader) if leader == self.replica.node_id() => self.watch.leader_rounds.next(wait).await,
+            Some(leader) => {
+                // The leader must give up first, so that its last report still arrives.
+                let Some(report) = self.report_of(leader, wait, wait * 3 / 4).await else { return false };
+                let is_fresh = report.fresh;
+                self.watch.reports.lock().receive(vec![report], Instant::now());
+                is_fresh
+            }
+        }
+    }
+
+    pub(super) async fn leader_report(&self, asked: ReadLeaderReportRequest) -> LeaderReport {
+        if asked.watched {
             *self.watch.asked.lock() = Some(Instant::now());
         }
-        self.watch.recent_report().unwrap_or_default()
+        let wait = Duration::from_millis(asked.wait_ms).min(FRESH_WAIT);
+        let fresh = !wait.is_zero() && self.term_as_leader().is_some() && self.watch.leader_rounds.next(wait).await;
+        LeaderReport { fresh, ..self.watch.recent_report().unwrap_or_default() }
     }
 
     fn term_as_leader(&self) -> Option<u64> {
@@ -148,18 +184,19 @@ impl Monitor {
     pub(super) async fn watch_members(&self) {
         let (mut contacts_ms, mut onsets) = (BTreeMap::new(), Onsets::default());
         loop {
-            let leader = self.replica.leadership().borrow().leader;
+            let (began, leader) = (tokio::time::Instant::now(), self.replica.leadership().borrow().leader);
             let (cluster, ()) =
                 tokio::join!(self.admin.cluster(), self.fetch_reports(Vec::from_iter(leader), REPORT_WAIT));
             // A node that cannot read its disk stops.
             if let Ok(cluster) = cluster {
                 note_contacts(&mut contacts_ms, &cluster);
                 self.watch.picture.send_replace(Some(Arc::new(self.picture(&cluster, &contacts_ms, &mut onsets))));
+                self.watch.member_rounds.note_published(began);
             }
             if let Ok(workers) = self.replica.view().and_then(|view| view.workers()) {
                 self.watch.roster.lock().update(workers, now_ms());
             }
-            self.watch.rest(|| self.watch.pace(MEMBERS)).await;
+            self.watch.rest(&self.watch.member_rounds, PAUSE_MIN, || self.watch.pace(MEMBERS)).await;
         }
     }
 
@@ -180,7 +217,9 @@ impl Monitor {
             )
         };
         let is_leaderless = is_cut_off || findings.iter().any(lacks_leader);
-        let mut problems = Members { cluster, contacts_ms, is_cut_off }.problems(&findings);
+        let config = self.metastore.config();
+        let replace_after_ms = config.joins().then_some(config.cluster.replace_after_ms);
+        let mut problems = Members { cluster, contacts_ms, is_cut_off, replace_after_ms }.problems(&findings);
         // A process may call only this node, so that the leader does not know of it.
         problems.extend(self.stray_names().into_iter().map(problems::stray_caller));
         onsets.date(&mut problems, now_ms(), false);
@@ -199,13 +238,15 @@ impl Monitor {
 
     async fn fetch_reports(&self, mut nodes: Vec<u64>, wait: Duration) {
         nodes.retain(|node| *node != self.replica.node_id());
-        let answers = join_all(nodes.into_iter().map(|node| self.report_of(node, wait))).await;
+        let answers = join_all(nodes.into_iter().map(|node| self.report_of(node, wait, Duration::ZERO))).await;
         self.watch.reports.lock().receive(answers.into_iter().flatten().collect(), Instant::now());
     }
 
-    async fn report_of(&self, node: u64, wait: Duration) -> Option<LeaderReport> {
+    /// `round_wait` is the part of `wait` for which the node may wait for a new round.
+    async fn report_of(&self, node: u64, wait: Duration, round_wait: Duration) -> Option<LeaderReport> {
         let address = self.address_of(node)?;
-        let request = ReadLeaderReportRequest { watched: self.watch.is_watched() };
+        let request =
+            ReadLeaderReportRequest { watched: self.watch.is_watched(), wait_ms: round_wait.as_millis() as u64 };
         let asking = self.peers.ask(MemberAddress::Internal(&address), wait, |channel| async move {
             let mut client = MonitorClient::new(channel).max_decoding_message_size(roost_core::limits::REPLY_BYTES_MAX);
             client.read_leader_report(request).await
@@ -229,7 +270,11 @@ impl Monitor {
         self.fetch_reports(self.replica.members().iter().map(|member| member.id).collect(), HANDOVER_WAIT).await;
         let (began, mut failing_since) = (Instant::now(), None);
         while self.term_as_leader() == Some(term) {
+            let round_began = tokio::time::Instant::now();
             let ended = self.round(term, began.elapsed() < SETTLING).await;
+            if ended.is_ok() {
+                self.watch.leader_rounds.note_published(round_began);
+            }
             match &ended {
                 Err(error) if self.leads_with_quorum(term) => {
                     self.watch.note_failure(error, term, *failing_since.get_or_insert_with(now_ms), now_ms());
@@ -237,7 +282,7 @@ impl Monitor {
                 _ => failing_since = None,
             }
             let pause = PAUSE_PER_WORKER * u32::try_from(ended.unwrap_or(0)).unwrap_or(u32::MAX);
-            self.watch.rest(|| self.watch.pace(LEADER).max(pause)).await;
+            self.watch.rest(&self.watch.leader_rounds, pause.max(PAUSE_MIN), || self.watch.pace(LEADER)).await;
         }
     }
 
@@ -267,7 +312,10 @@ impl Monitor {
         let is_unchecked = |one: &Finding| matches!(one, Finding::Unchecked | Finding::Failed { .. });
         let partial = is_settling || findings.iter().any(is_unchecked);
         let checks = main.into_iter().map(|part| Check { message: String::new(), ..part.check }).collect();
-        self.watch.reports.lock().write(LeaderReport { checked_ms, problems, checks, partial, term }, Instant::now());
+        self.watch
+            .reports
+            .lock()
+            .write(LeaderReport { checked_ms, problems, checks, partial, term, fresh: false }, Instant::now());
         Ok(workers.len())
     }
 }

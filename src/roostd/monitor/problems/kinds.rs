@@ -28,7 +28,7 @@ kinds! {
     /// Enlarge the disk, or delete other programs' files. The node then catches up by itself.
     DISK_FULL = "disk_full",
     /// A Roost node does not answer, or is stopping.
-    /// Start it again or repair the network. If its disk is lost, start it with an empty data directory.
+    /// Start it again or repair the network. If its disk is lost, replace it as the report says.
     MEMBER_DOWN = "member_down",
     /// A node was removed from the cluster, but still runs.
     /// Stop it. To take it back, start it with an empty data directory and use `roostctl member add`.

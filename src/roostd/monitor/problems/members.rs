@@ -21,6 +21,8 @@ pub struct Members<'m> {
     pub contacts_ms: &'m BTreeMap<u64, u64>,
     /// No leader confirms the reads of this node.
     pub is_cut_off: bool,
+    /// For how long a member must be silent before an empty node replaces it. `None` with fixed ids.
+    pub replace_after_ms: Option<u64>,
 }
 
 pub fn voters(cluster: &ClusterStatusResponse) -> impl Iterator<Item = &MemberReport> {
@@ -161,12 +163,22 @@ impl Members<'_> {
             true => "one more failure stops the cluster",
             false => "the others continue",
         };
+        let if_lost = match self.replace_after_ms {
+            Some(ms) => format!(
+                "If its disk is lost, start it with an empty data directory. If you have done that, wait: it takes \
+                 this member's place after {} s of silence.",
+                ms.div_ceil(1000)
+            ),
+            None => format!(
+                "If its disk is lost, its id cannot return: start an empty node with an unused node.id and without \
+                 cluster.initial_members, and run `roostctl member replace {node} NEW_ID` with its addresses."
+            ),
+        };
         degraded(MEMBER_DOWN, subject(node))
             .title(format!("Roost {} is down; {effect}", self.name(node)))
             .cause(cause)
             .remedy(format!(
-                "Start roostd again on node {node}, or repair the network to it; its log says why it ended. \
-                 If its disk is lost, replace it with a node that has an empty data directory."
+                "Start roostd again on node {node}, or repair the network to it; its log says why it ended. {if_lost}"
             ))
             .since(self.contacts_ms.get(&node).copied())
             .command("status")

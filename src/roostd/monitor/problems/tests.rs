@@ -25,7 +25,8 @@ fn member(id: u64, answers: bool) -> MemberReport {
 fn of_members(reports: Vec<MemberReport>, is_cut_off: bool) -> Vec<Problem> {
     let cluster = ClusterStatusResponse { asked_node: 2, reports };
     let contacts_ms = BTreeMap::from([(1, 100), (2, 900), (3, 300), (4, 400), (5, 900)]);
-    Members { cluster: &cluster, contacts_ms: &contacts_ms, is_cut_off }.problems(&member_findings(&cluster))
+    Members { cluster: &cluster, contacts_ms: &contacts_ms, is_cut_off, replace_after_ms: None }
+        .problems(&member_findings(&cluster))
 }
 
 fn of_leader(findings: &[Finding], workers: &[Worker], roster: &Roster) -> Vec<Problem> {
@@ -142,4 +143,15 @@ fn the_manual_explains_every_kind() {
     let rows = EXPLAINED.map(|[kind, meaning, remedy]| format!("| `{kind}` |{meaning} |{remedy} |\n"));
     let table = format!("\n| Kind | Meaning | What to do |\n| --- | --- | --- |\n{}", rows.concat());
     page::assert_generated("docs/reference/problems.md", |text| page::with_end(text, &table));
+}
+
+#[test]
+fn the_remedy_for_a_lost_disk_fits_the_way_in_which_nodes_get_their_ids() {
+    let cluster =
+        ClusterStatusResponse { asked_node: 2, reports: vec![member(1, true), member(2, true), member(3, false)] };
+    for (replace_after_ms, advice) in [(None, "`roostctl member replace 3 NEW_ID`"), (Some(60_000), "after 60 s")] {
+        let members = Members { cluster: &cluster, contacts_ms: &BTreeMap::new(), is_cut_off: false, replace_after_ms };
+        let problems = members.problems(&member_findings(&cluster));
+        assert!(problems.iter().any(|one| one.remedy.contains(advice)), "{problems:?}");
+    }
 }

@@ -12,7 +12,7 @@ async fn denied_since(node: &Running, term: u64, is_denied: bool) -> Option<u64>
     let mut monitor = MonitorClient::new(dial(&node.internal).await);
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let answer = monitor.read_leader_report(ReadLeaderReportRequest { watched: true }).await;
+        let answer = monitor.read_leader_report(ReadLeaderReportRequest { watched: true, wait_ms: 0 }).await;
         let report: LeaderReport = answer.unwrap().into_inner();
         let denial = report.problems.iter().find(|problem| problem.kind == "requests_denied");
         if report.term == term && denial.is_some() == is_denied {
@@ -27,7 +27,11 @@ pub(super) async fn shows_problem(leader: &Running, kind: &str) {
     let mut monitor = MonitorClient::new(dial(&leader.internal).await);
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let report = monitor.read_leader_report(ReadLeaderReportRequest { watched: true }).await.unwrap().into_inner();
+        let report = monitor
+            .read_leader_report(ReadLeaderReportRequest { watched: true, wait_ms: 0 })
+            .await
+            .unwrap()
+            .into_inner();
         if report.problems.iter().any(|problem| problem.kind == kind) {
             return;
         }
