@@ -35,7 +35,7 @@ pub mod services;
 #[allow(clippy::unwrap_used, clippy::panic, reason = "only tests use it")]
 pub mod testing;
 
-/// The version of Milvus whose API Roost implements. Clients and Milvus' nodes compare it.
+/// The version of Milvus whose API Roost implements. Milvus' nodes compare it, and clients while no node is known.
 pub const MILVUS_VERSION: &str = "2.6.20";
 /// The same with Roost's own version, for operators.
 pub const VERSION: &str = concat!("2.6.20-roost-", env!("CARGO_PKG_VERSION"));

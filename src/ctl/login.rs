@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::exit::Failure;
+use super::user::warn_about_password;
 use roost_core::cluster::peers::Peers;
 use roost_core::config::{Secret, read_password, read_secrets, unquoted};
 
@@ -54,7 +55,7 @@ impl LoginArgs {
             // A variable of the whole machine may name a file of secrets that this operator cannot read.
             Some(name) => Ok(Login {
                 secret: self.secret().unwrap_or_default(),
-                operator: Some((name.to_owned(), self.password()?)),
+                operator: Some((name.to_owned(), self.password().inspect(|it| warn_about_password(it.expose()))?)),
             }),
             None if self.operator_password_file.is_some() => {
                 Err(Failure::Usage("--operator-password-file needs --operator".to_owned()))

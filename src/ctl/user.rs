@@ -147,6 +147,13 @@ async fn drop(context: &Context, name: String) -> Result<(), Failure> {
     context.output.print(&Done { kind: "user", name: &name, done: "dropped" })
 }
 
+/// Says so if quotes, a comment or the name of a variable seem to have become part of a password.
+pub fn warn_about_password(password: &str) {
+    if let Some(doubt) = roost_core::config::doubt_about_secret(password) {
+        warn(&format!("the password {doubt}"));
+    }
+}
+
 /// Reads and hashes the password, which never leaves this process.
 pub fn hashed(from: &PasswordArgs) -> Result<String, Failure> {
     let password = match from.password_file.as_str() {
@@ -160,9 +167,7 @@ pub fn hashed(from: &PasswordArgs) -> Result<String, Failure> {
     };
     let password =
         password.map_err(|error| Failure::io(format_args!("the password in {}", from.password_file), &error))?;
-    if password.trim() != password {
-        warn("the password begins or ends with white space, which is part of it");
-    }
+    warn_about_password(&password);
     if !BCRYPT_BYTES.contains(&password.len()) {
         let (least, most) = (BCRYPT_BYTES.start(), BCRYPT_BYTES.end());
         return Err(Failure::Usage(format!("a password must have {least} to {most} bytes")));

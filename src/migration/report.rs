@@ -35,6 +35,8 @@ pub struct Needs {
     /// The kinds of their logs, as `mq.type` names them.
     pub wals: BTreeSet<String>,
     pub files: Sample,
+    /// Whether its version writes the rows of a local store below the root path twice.
+    pub doubles_local_root: bool,
 }
 
 impl Report {

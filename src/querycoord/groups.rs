@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use roost_core::access::names::unless_existing;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::{Metastore, reply};
@@ -10,6 +11,7 @@ use roost_core::pb::common::{self, NodeInfo};
 use roost_core::pb::rg::ResourceGroupConfig;
 use roost_core::pb::{milvus, query, store};
 use roost_core::rpc::handler::CallContext;
+use roost_core::state::worker::PatchChange;
 use roost_core::state::{
     Command, DEFAULT_GROUP, GroupConfig, LoadSettings, Reply, ServingCommand, ServingReply, TransferReplicas,
     UNBOUNDED, View, name,
@@ -24,12 +26,21 @@ pub(super) const LOADS_AT_ONCE: usize = 128;
 const CONFIG_BYTES_MAX: usize = 64 << 10;
 
 impl QueryCoord {
+    /// Checks a name as the cluster's proxies do, unless such a group exists.
+    fn check_group_name(&self, group: &str) -> Result<(), Rejection> {
+        unless_existing(name::resource_group_name(group), &self.metastore, |view| {
+            let has_hyphens = !group.starts_with('-') && name::resource_group_name(&group.replace('-', "_")).is_ok();
+            let is_allowed = has_hyphens && PatchChange::HyphensInResourceGroups.is_in_any_node(view.as_ref())?;
+            Ok(is_allowed || view.resource_groups()?.contains_key(group))
+        })
+    }
+
     /// Creates a group for a client. A proxy checks the name before it sends this call.
     pub async fn create_named_group(
         &self,
         asked: &CallContext<milvus::CreateResourceGroupRequest>,
     ) -> Result<(), CallError> {
-        name::resource_group_name(&asked.message.resource_group)?;
+        self.check_group_name(&asked.message.resource_group)?;
         self.create_group(asked).await
     }
 
@@ -60,7 +71,7 @@ impl QueryCoord {
         &self,
         asked: &CallContext<milvus::UpdateResourceGroupsRequest>,
     ) -> Result<(), CallError> {
-        asked.message.resource_groups.keys().try_for_each(|name| name::resource_group_name(name))?;
+        asked.message.resource_groups.keys().try_for_each(|name| self.check_group_name(name))?;
         self.update_groups(asked, &asked.message.resource_groups).await
     }
 
@@ -90,8 +101,8 @@ impl QueryCoord {
 
     /// Moves nodes for a client, after the checks of a proxy.
     pub async fn transfer_node_named(&self, asked: &CallContext<milvus::TransferNodeRequest>) -> Result<(), CallError> {
-        name::resource_group_name(&asked.message.source_resource_group)?;
-        name::resource_group_name(&asked.message.target_resource_group)?;
+        self.check_group_name(&asked.message.source_resource_group)?;
+        self.check_group_name(&asked.message.target_resource_group)?;
         self.transfer_node(asked).await
     }
 
@@ -171,8 +182,8 @@ impl QueryCoord {
 
     pub async fn transfer_replica(&self, asked: &CallContext<milvus::TransferReplicaRequest>) -> Result<(), CallError> {
         let request = &asked.message;
-        name::resource_group_name(&request.source_resource_group)?;
-        name::resource_group_name(&request.target_resource_group)?;
+        self.check_group_name(&request.source_resource_group)?;
+        self.check_group_name(&request.target_resource_group)?;
         let row = self.collection(asked, &request.db_name, &request.collection_name).await?;
         let by_id = query::TransferReplicaRequest {
             base: request.base.clone(),

@@ -9,13 +9,13 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::{existing, named_collection};
 use roost_core::cluster::metastore::{Metastore, reply};
 use roost_core::error::Rejection;
+use roost_core::nodes::VersionGate;
 use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::pb::rootcoord::{AllocIdRequest, AllocIdResponse};
 use roost_core::pb::schema::FieldSchema;
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema::analyzers_of;
-use roost_core::state::worker::{MILVUS_3, parse_version};
 use roost_core::state::{AllocId, Command, Reply};
 use roost_querycoord::validate_analyzers;
 
@@ -37,16 +37,10 @@ impl Catalog {
         Arc::new(Catalog { metastore, cache, cluster: cluster.clone(), allocated_ids: Counter::default() })
     }
 
-    /// Returns the version of Milvus that clients are told: in a cluster of 3.0, the lowest among its nodes. It needs
-    /// no quorum, because clients ask for it to test their connection.
+    /// Returns the version of Milvus that clients are told. It needs no quorum, because clients ask for it to test
+    /// their connection.
     pub fn milvus_version(&self) -> Result<String, CallError> {
-        let view = self.metastore.local_view()?;
-        if !view.access().runs_3()? {
-            return Ok(roost_core::MILVUS_VERSION.to_owned());
-        }
-        let versions = view.workers()?.into_iter().filter_map(|worker| parse_version(&worker.version));
-        let [major, minor, patch] = versions.filter(|version| *version >= MILVUS_3).min().unwrap_or(MILVUS_3);
-        Ok(format!("{major}.{minor}.{patch}"))
+        Ok(VersionGate::of(&self.metastore.config().milvus).for_clients(&self.metastore.local_view()?)?)
     }
 
     /// Must run on the leader. Returns the first of `count` consecutive ids.

@@ -28,6 +28,7 @@ mod membership;
 mod migration;
 mod moved;
 mod names;
+mod patches;
 mod problems;
 mod promised;
 mod quarantine;

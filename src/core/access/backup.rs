@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::groups::{self, custom_groups, member};
 use super::roles::all_roles;
 use super::users::{all_users, bcrypt_hash};
-use super::{Accounts, grants, names};
+use super::{Accounts, OfferedPrivileges, grants, names};
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::pb::common;
@@ -41,13 +41,13 @@ impl Accounts {
             groups: Vec::new(),
         };
         for RoleEntity { name, description } in &meta.roles {
-            names::role(name)?;
+            names::role(name, &self.metastore.config().limits)?;
             restore.roles.push((name.clone(), description.clone()));
         }
         for group in &meta.privilege_groups {
             let name = group.group_name.trim();
             names::group(name)?;
-            if groups::is_reserved(name, false) {
+            if groups::is_reserved(name, OfferedPrivileges::default()) {
                 let detail = format!("privilege group [{name}] already exists");
                 return Err(Rejection::invalid(detail).into());
             }
@@ -57,7 +57,7 @@ impl Accounts {
         let group_names: BTreeSet<&String> = restore.groups.iter().map(|(name, _)| name).collect();
         for entity in &meta.grants {
             let is_group = group_names.contains(&grants::privilege_of(entity));
-            restore.grants.push(grants::restored(entity, is_group)?);
+            restore.grants.push(grants::restored(self.known_names(), entity, is_group)?);
         }
         for UserInfo { user, password, roles } in &meta.users {
             names::user(user, &self.metastore.config().limits)?;

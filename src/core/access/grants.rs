@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::built_in::{BuiltInGroup, legacy_group};
 use super::groups::{every_group, is_defined_in, members_by_group};
 use super::judge::{Operation, require_role};
+use super::known_names::KnownNames;
 use super::policy::{Entry, Groups, entries};
 use super::privilege::Privilege;
 use super::users::all_users;
-use super::{Accounts, names, of_coordinator};
+use super::{Accounts, OfferedPrivileges, of_coordinator};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::lookup::existing;
@@ -22,7 +23,6 @@ use crate::pb::milvus::{
 use crate::pb::{common, store};
 use crate::rpc::handler::CallContext;
 use crate::state::access::{ANY, AccessView, Grant, GrantKey, ObjectType, PrivilegeLevel};
-use crate::state::name::database_name;
 use crate::state::{DEFAULT_DATABASE, migration};
 
 /// The version that marks grants by name and level.
@@ -31,7 +31,7 @@ const V2: &str = "v2";
 impl Accounts {
     /// Must run on the leader. Handles a client's call: the caller is the grantor.
     pub async fn operate_privilege(&self, asked: &CallContext<OperatePrivilegeRequest>) -> Result<(), CallError> {
-        let entity = checked_entity(asked.message.entity.as_ref())?;
+        let entity = checked_entity(self.known_names(), asked.message.entity.as_ref())?;
         let object = entity.object.as_ref().map(|object| object.name.as_str()).unwrap_or_default();
         let database = asked.database(&entity.db_name);
         let is_named = object == ObjectType::Collection.name();
@@ -46,7 +46,7 @@ impl Accounts {
 
     /// Must run on the leader. Handles a proxy's call, which names the grantor and contains v2 grants in this form.
     pub async fn operate_prepared(&self, asked: &CallContext<OperatePrivilegeRequest>) -> Result<(), CallError> {
-        let entity = checked_entity(asked.message.entity.as_ref())?;
+        let entity = checked_entity(self.known_names(), asked.message.entity.as_ref())?;
         let user = entity.grantor.as_ref().and_then(|grantor| grantor.user.as_ref());
         let grantor = user.map(|user| user.name.clone()).unwrap_or_default();
         let entity = GrantEntity { db_name: asked.database(&entity.db_name).to_owned(), ..entity.clone() };
@@ -60,19 +60,18 @@ impl Accounts {
     pub async fn operate_privilege_v2(&self, asked: &CallContext<OperatePrivilegeV2Request>) -> Result<(), CallError> {
         let OperatePrivilegeV2Request { role, grantor, r#type, db_name, collection_name, .. } = &asked.message;
         let role = role.as_ref().ok_or_else(|| Rejection::invalid("the role in the request is nil"))?;
-        names::role(&role.name)?;
+        let names = self.known_names();
+        names.role(&role.name)?;
         let missing = || Rejection::invalid("the grantor entity in the grant entity is nil");
         let by = grantor.as_ref().ok_or_else(missing)?;
         let missing = || Rejection::invalid("the privilege entity in the grantor entity is nil");
-        names::privilege(&by.privilege.as_ref().ok_or_else(missing)?.name)?;
+        names.privilege(&by.privilege.as_ref().ok_or_else(missing)?.name)?;
         if OperatePrivilegeType::try_from(*r#type).is_err() {
             return Err(Rejection::invalid("the type in the request not grant or revoke").into());
         }
         let database = asked.database(db_name);
-        if database != ANY {
-            database_name(database)?;
-        }
-        names::collection(collection_name)?;
+        names.database(&role.name, database)?;
+        names.collection(&role.name, collection_name)?;
         let mut entity = GrantEntity {
             role: Some(role.clone()),
             object: Some(ObjectEntity { name: ObjectType::Global.name().to_owned() }),
@@ -147,13 +146,14 @@ impl Accounts {
     ) -> Result<SelectGrantResponse, CallError> {
         let missing = || Rejection::invalid("the grant entity in the request is nil");
         let entity = asked.message.entity.as_ref().ok_or_else(missing)?;
+        let names = self.known_names();
         if let Some(object) = &entity.object {
-            names::object_type(&object.name)?;
-            names::object(&entity.object_name)?;
+            names.object_type(&object.name)?;
+            names.object(&named(entity.role.as_ref()), &entity.object_name)?;
         }
         let missing = || Rejection::invalid("the role entity in the grant entity is nil");
         let role = entity.role.as_ref().ok_or_else(missing)?.name.clone();
-        names::role(&role)?;
+        names.role(&role)?;
         let database = asked.database(&entity.db_name).to_owned();
         let kind = entity.object.as_ref().map(|object| object.name.clone());
         let is_named = kind.as_deref() == Some(ObjectType::Collection.name());
@@ -184,7 +184,7 @@ impl Accounts {
             let status = Some(common::Status::default());
             let privilege_groups = every_group(view, &security.privilege_groups)?;
             let mut reply = ListPolicyResponse { status, privilege_groups, ..ListPolicyResponse::default() };
-            let groups = members_by_group(view, &security.privilege_groups, view.runs_3()?)?;
+            let groups = members_by_group(view, &security.privilege_groups, OfferedPrivileges::of(view)?)?;
             for (role, _) in super::roles::all_roles(view)? {
                 let mut lines = BTreeSet::new();
                 without_condition(view, &role)?.for_each(|(key, _)| lines.extend(policy_infos(&key, &groups)));
@@ -222,17 +222,17 @@ pub(super) fn privilege_of(entity: &GrantEntity) -> String {
 }
 
 /// Checks that a v1 grant has all its parts.
-fn checked_entity(entity: Option<&GrantEntity>) -> Result<&GrantEntity, Rejection> {
+fn checked_entity<'e>(names: KnownNames<'_>, entity: Option<&'e GrantEntity>) -> Result<&'e GrantEntity, Rejection> {
     let nil = |what: &str| Rejection::invalid(format!("the {what} is nil"));
     let entity = entity.ok_or_else(|| nil("entity in the request"))?;
     let grantor = entity.grantor.as_ref().ok_or_else(|| nil("grantor entity in the grant entity"))?;
     let privilege = grantor.privilege.as_ref().ok_or_else(|| nil("privilege entity in the grantor entity"))?;
-    names::privilege(&privilege.name)?;
+    names.privilege(&privilege.name)?;
     let object = entity.object.as_ref().ok_or_else(|| nil("resource entity in the grant entity"))?;
-    names::object_type(&object.name)?;
-    names::object(&entity.object_name)?;
+    names.object_type(&object.name)?;
+    names.object(&named(entity.role.as_ref()), &entity.object_name)?;
     let role = entity.role.as_ref().ok_or_else(|| nil("object entity in the grant entity"))?;
-    names::role(&role.name)?;
+    names.role(&role.name)?;
     Ok(entity)
 }
 
@@ -285,13 +285,13 @@ pub(super) fn without_condition(
 }
 
 /// Converts a grant from a backup. `is_group`: the backup has a custom group with the name of the privilege.
-pub(super) fn restored(entity: &GrantEntity, is_group: bool) -> Result<Grant, Rejection> {
-    let entity = checked_entity(Some(entity))?;
+pub(super) fn restored(names: KnownNames<'_>, entity: &GrantEntity, is_group: bool) -> Result<Grant, Rejection> {
+    let entity = checked_entity(names, Some(entity))?;
     let name = privilege_of(entity);
     let object = entity.object.as_ref().map(|object| object.name.as_str()).unwrap_or_default();
     let user = entity.grantor.as_ref().and_then(|grantor| grantor.user.as_ref());
     let database = if entity.db_name.is_empty() { DEFAULT_DATABASE } else { &entity.db_name };
-    let of_group = name != ANY && (is_group || !is_defined_in(&name, true));
+    let of_group = name != ANY && (is_group || !is_defined_in(&name, OfferedPrivileges::ALL));
     let object_type = object_type(object)?;
     let is_wide = !of_group && object_type != ObjectType::User && is_wide(Privilege::named(&name));
     Ok(Grant {

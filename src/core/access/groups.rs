@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::built_in::{BUILT_IN_GROUPS, BuiltInGroup};
 use super::policy::Groups;
 use super::privilege::Privilege;
-use super::{Accounts, milvus_3, names};
+use super::{Accounts, OfferedPrivileges, names};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::config::PrivilegeGroups;
@@ -30,7 +30,7 @@ impl Accounts {
         names::group(name)?;
         crate::schema::new_name("privilege group", name, &self.metastore.config().limits)?;
         let context = (ErrorCode::CreatePrivilegeGroupFailure, "failed to check if privilege group creatable");
-        if is_reserved(name, self.metastore.local_view()?.access().runs_3()?) {
+        if is_reserved(name, OfferedPrivileges::of(self.metastore.local_view()?.access())?) {
             let refusal = Rejection::invalid(format!(
                 "privilege group name [{name}] is defined by built in privileges or privilege groups in system"
             ));
@@ -43,7 +43,7 @@ impl Accounts {
     /// Must run on the leader. Dropping a missing group is a success.
     pub async fn drop_privilege_group(&self, asked: &CallContext<DropPrivilegeGroupRequest>) -> Result<(), CallError> {
         let name = &asked.message.group_name;
-        names::group(name)?;
+        self.known_names().group(name)?;
         let command = AccessCommand::DropGroup(DropGroup { name: name.clone() });
         let context = (ErrorCode::DropPrivilegeGroupFailure, "failed to check if privilege group dropable");
         self.propose_in(&asked.call, command, context, |_| false).await
@@ -55,9 +55,9 @@ impl Accounts {
         asked: &CallContext<OperatePrivilegeGroupRequest>,
     ) -> Result<(), CallError> {
         let OperatePrivilegeGroupRequest { group_name: name, privileges, r#type, .. } = asked.message.clone();
-        names::group(&name)?;
+        self.known_names().group(&name)?;
         for PrivilegeEntity { name } in &privileges {
-            names::privilege(name)?;
+            self.known_names().privilege(name)?;
         }
         let context = (ErrorCode::OperatePrivilegeGroupFailure, "failed to check if privilege group alterable");
         let operation = OperatePrivilegeGroupType::try_from(r#type);
@@ -93,10 +93,9 @@ impl Accounts {
         if members.is_empty() {
             return Err(Rejection::invalid("privileges is empty when alter the privilege group").into());
         }
-        // After the way back to 2.6, a privilege of 3.0 can still be removed.
-        let is_3 = view.runs_3()? || !adds;
+        let offered = if adds { OfferedPrivileges::of(view)? } else { OfferedPrivileges::ALL };
         for PrivilegeEntity { name } in members {
-            if !is_defined_in(name, is_3) && view.group(name)?.is_none() {
+            if !is_defined_in(name, offered) && view.group(name)?.is_none() {
                 let what = "there is no privilege name or privilege group name";
                 return Err(Rejection::invalid(format!("{what} [{name}] defined in system to operate")).into());
             }
@@ -127,7 +126,7 @@ pub(super) fn every_group(
     view: AccessView<'_>,
     settings: &PrivilegeGroups,
 ) -> Result<Vec<PrivilegeGroupInfo>, CallError> {
-    let overrides = overrides(settings, view.runs_3()?);
+    let overrides = overrides(settings, OfferedPrivileges::of(view)?);
     let built_in = BUILT_IN_GROUPS.iter().map(|group| match overrides.get(group.name) {
         Some(privileges) => info(group.name.to_owned(), privileges.iter().map(String::as_str)),
         None => info(group.name.to_owned(), group.privileges()),
@@ -139,17 +138,16 @@ pub(super) fn every_group(
 pub(super) fn members_by_group(
     view: AccessView<'_>,
     settings: &PrivilegeGroups,
-    is_3: bool,
+    offered: OfferedPrivileges,
 ) -> std::io::Result<Groups> {
     // Only the settings may override a built-in group, never a row.
-    let custom = view.groups()?.into_iter().filter(|(name, _)| !is_defined_in(name, false));
-    Ok(custom.map(|(name, row)| (name, row.privileges)).chain(overrides(settings, is_3)).collect())
+    let custom = view.groups()?.into_iter().filter(|(name, _)| !is_defined_in(name, OfferedPrivileges::default()));
+    Ok(custom.map(|(name, row)| (name, row.privileges)).chain(overrides(settings, offered)).collect())
 }
 
 /// Returns the built-in groups whose members are not those of Milvus 2.6.
-fn overrides(settings: &PrivilegeGroups, is_3: bool) -> BTreeMap<String, Vec<String>> {
-    let newer = if is_3 { milvus_3::groups() } else { Vec::new() };
-    newer.into_iter().chain(settings.overrides()).collect()
+fn overrides(settings: &PrivilegeGroups, offered: OfferedPrivileges) -> BTreeMap<String, Vec<String>> {
+    offered.changed_groups().into_iter().chain(settings.overrides()).collect()
 }
 
 pub(super) fn custom_groups(view: AccessView<'_>) -> Result<Vec<PrivilegeGroupInfo>, CallError> {
@@ -162,15 +160,15 @@ fn info<'a>(group_name: String, privileges: impl IntoIterator<Item = &'a str>) -
     PrivilegeGroupInfo { group_name, privileges }
 }
 
-/// Whether the API's name denotes a privilege or a built-in group, in Milvus 2.6 or 3.0.
-pub(super) fn is_defined_in(name: &str, is_3: bool) -> bool {
-    Privilege::named(name).is_some_and(|one| is_3 || !one.is_of_3()) || BuiltInGroup::named(name).is_some()
+/// Whether the API's name denotes a privilege or a built-in group.
+pub(super) fn is_defined_in(name: &str, offered: OfferedPrivileges) -> bool {
+    Privilege::named(name).is_some_and(|one| offered.include(one)) || BuiltInGroup::named(name).is_some()
 }
 
 /// Whether a custom group must not have this name. Grants store custom groups by their own name and everything else by
 /// the stored name, so the two must not collide.
-pub(super) fn is_reserved(name: &str, is_3: bool) -> bool {
-    is_defined_in(name, is_3) || Privilege::stored(name).is_some()
+pub(super) fn is_reserved(name: &str, offered: OfferedPrivileges) -> bool {
+    is_defined_in(name, offered) || Privilege::stored(name).is_some()
 }
 
 /// The level of a privilege or a built-in group; `None` for anything else.

@@ -65,7 +65,9 @@ struct PrivilegeRequest<'a> {
 /// Returns the database into which a request puts a collection, if its privilege can be had for a single database.
 fn target_database<'a>(policy: &Policy, need: Need, message: &'a [u8]) -> Result<Option<&'a str>, Malformed> {
     Ok(match need.privilege.name() {
-        milvus_3::RENAME if policy.is_3 => Some(fields::text(message, NEW_DATABASE)?).filter(|name| !name.is_empty()),
+        milvus_3::RENAME if policy.offered.is_3 => {
+            Some(fields::text(message, NEW_DATABASE)?).filter(|name| !name.is_empty())
+        }
         "RestoreSnapshot" => Some(database_or_default(fields::text(message, TARGET_DATABASE)?)),
         _ => None,
     })

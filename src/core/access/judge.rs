@@ -3,7 +3,7 @@
 
 use super::built_in::BuiltInGroup;
 use super::grants::{is_wide, named, privilege_of, stored_name};
-use super::milvus_3;
+use super::offered::OfferedPrivileges;
 use super::privilege::Privilege;
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
@@ -36,8 +36,8 @@ impl Operation<'_> {
         let name = privilege_of(entity);
         let (database, object) = (entity.db_name.clone(), entity.object_name.clone());
         let role = named(entity.role.as_ref());
-        // After the way back to 2.6, a privilege of 3.0 can still be revoked.
-        let privilege = milvus_3::known(view, &name, view.runs_3()? || !grants)?;
+        let offered = if grants { OfferedPrivileges::of(view)? } else { OfferedPrivileges::ALL };
+        let privilege = offered.find(view, &name)?;
         if is_imported && !grants {
             let object_type =
                 if is_v2 { privilege.map_or(ObjectType::Global, Privilege::object_type) } else { object_type };

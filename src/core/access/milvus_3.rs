@@ -1,11 +1,9 @@
 //! What Milvus 3.0 changes in the catalogue of privileges. While the nodes run 2.6, its privileges cannot be granted,
 //! and the built-in groups are those of 2.6.
 
-use std::io;
-
 use super::built_in::{BUILT_IN_GROUPS, legacy_group};
 use super::privilege::Privilege;
-use crate::state::access::{AccessView, PrivilegeLevel};
+use crate::state::access::PrivilegeLevel;
 
 /// Its group is ClusterAdmin in 2.6, and DatabaseAdmin in 3.0.
 pub(super) const RENAME: &str = "RenameCollection";
@@ -69,15 +67,6 @@ pub(super) fn added_to(group: &str) -> &'static [&'static str] {
 /// Returns the level of a privilege that only the groups of 3.0 have.
 pub(super) fn level(privilege: &str) -> Option<PrivilegeLevel> {
     BUILT_IN_GROUPS.iter().find(|group| added_to(group.name).contains(&privilege)).map(|group| group.level)
-}
-
-/// Finds a privilege by the API's name. One of 3.0 is known only if `is_3`, and unless a custom group has had its name
-/// since before.
-pub(super) fn known(view: AccessView<'_>, name: &str, is_3: bool) -> io::Result<Option<Privilege>> {
-    match Privilege::named(name) {
-        Some(new) if new.is_of_3() && (!is_3 || view.group(name)?.is_some()) => Ok(None),
-        other => Ok(other),
-    }
 }
 
 #[cfg(test)]

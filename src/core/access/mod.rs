@@ -1,7 +1,7 @@
 //! Users, roles, grants and privilege groups: the calls that manage them, and the check of all other calls.
 //!
-//! - `privilege`, `built_in`, `milvus_3`: the catalogue of privileges and built-in groups
-//! - `names`, `password`: validation of names, and hashing of passwords
+//! - `privilege`, `built_in`, `milvus_3`, `offered`: the catalogue of privileges and built-in groups
+//! - `names`, `known_names`, `password`: validation of names, and hashing of passwords
 //! - `users`, `roles`, `grants`, `groups`, `backup`: the calls, as parts of [`Accounts`]; `judge`: the checks of grants
 //! - `rules`, `credential`: the privileges that each call needs, and the caller's credential
 //! - `policy`, `condition`: grants, compiled for fast checks
@@ -24,8 +24,10 @@ mod grants;
 mod groups;
 pub mod guard;
 mod judge;
+mod known_names;
 mod milvus_3;
 pub mod names;
+mod offered;
 mod operator_guard;
 pub mod password;
 pub mod policy;
@@ -57,6 +59,7 @@ use crate::state::{Command, Reply};
 pub use credential::Credential;
 pub use guard::{AccessRequest, Guard};
 pub use judge::Operation as GrantOperation;
+pub use offered::OfferedPrivileges;
 pub use operator_guard::{Operator, OperatorGuard};
 pub use password::Hasher;
 pub use policy_cache::PolicyCache;

@@ -1,13 +1,25 @@
 //! Validation of passwords and of names of users, roles, objects, privileges and groups, with Milvus' error texts.
 
+use crate::cluster::call_error::CallError;
+use crate::cluster::metastore::Metastore;
 use crate::error::{Rejection, inserted};
 use crate::limits::{Limits, MAX_NAME_BYTES};
+use crate::state::View;
 use crate::state::access::ANY;
 use crate::state::limits::MAX_DESCRIPTION_BYTES;
 use crate::state::name::quoted;
 
-/// Allowed besides letters, digits and underscores (Milvus: proxy.nameValidation.allowedChars).
-const ALLOWED: char = '$';
+/// Lets a name pass in spite of the rules if it exists. Settings change, and an import brings names of other rules.
+pub fn unless_existing(
+    checked: Result<(), Rejection>,
+    metastore: &Metastore,
+    exists: impl FnOnce(&View<'_>) -> Result<bool, CallError>,
+) -> Result<(), Rejection> {
+    checked.or_else(|refusal| match metastore.local_view().and_then(|view| exists(&view)) {
+        Ok(true) => Ok(()),
+        Ok(false) | Err(_) => Err(refusal),
+    })
+}
 
 pub fn user(name: &str, limits: &Limits) -> Result<(), Rejection> {
     let name = name.trim();
@@ -71,29 +83,29 @@ pub fn role_description(text: &str) -> Result<(), Rejection> {
     }
 }
 
-pub fn role(name: &str) -> Result<(), Rejection> {
-    plain("role name", name)
+pub fn role(name: &str, limits: &Limits) -> Result<(), Rejection> {
+    plain("role name", name, &limits.role_name_chars)
 }
 
-pub fn snapshot(name: &str) -> Result<(), Rejection> {
-    plain("snapshot name", name)
+pub fn snapshot(name: &str, limits: &Limits) -> Result<(), Rejection> {
+    plain("snapshot name", name, &limits.name_chars)
 }
 
-pub fn object_type(name: &str) -> Result<(), Rejection> {
-    plain("ObjectType", name)
+pub fn object_type(name: &str, limits: &Limits) -> Result<(), Rejection> {
+    plain("ObjectType", name, &limits.name_chars)
 }
 
-pub fn object(name: &str) -> Result<(), Rejection> {
-    if name == ANY { Ok(()) } else { plain("object name", name) }
+pub fn object(name: &str, limits: &Limits) -> Result<(), Rejection> {
+    if name == ANY { Ok(()) } else { plain("object name", name, &limits.name_chars) }
 }
 
-pub fn privilege(name: &str) -> Result<(), Rejection> {
-    if name == ANY { Ok(()) } else { plain("Privilege", name) }
+pub fn privilege(name: &str, limits: &Limits) -> Result<(), Rejection> {
+    if name == ANY { Ok(()) } else { plain("Privilege", name, &limits.name_chars) }
 }
 
 /// The name of a collection in a grant, or `*`.
-pub fn collection(name: &str) -> Result<(), Rejection> {
-    if name == ANY { Ok(()) } else { plain("collection name", name) }
+pub fn collection(name: &str, limits: &Limits) -> Result<(), Rejection> {
+    if name == ANY { Ok(()) } else { plain("collection name", name, &limits.name_chars) }
 }
 
 /// In most errors of Milvus, the name precedes the text, which has a place for it.
@@ -114,9 +126,10 @@ pub fn group(name: &str) -> Result<(), Rejection> {
     })
 }
 
-fn plain(what: &str, name: &str) -> Result<(), Rejection> {
+/// `allowed` has the characters besides letters, digits and underscores.
+fn plain(what: &str, name: &str, allowed: &str) -> Result<(), Rejection> {
     let name = name.trim();
-    match fault(name, |byte| char::from(byte) == ALLOWED) {
+    match fault(name, |byte| byte.is_ascii() && allowed.contains(char::from(byte))) {
         None => Ok(()),
         Some(Fault::Empty) => Err(Rejection::ParameterUnexpected {
             expected: "not empty".into(),
@@ -139,7 +152,7 @@ fn plain(what: &str, name: &str) -> Result<(), Rejection> {
             // Milvus prints the byte as a character of Latin-1.
             let wrong = char::from(wrong).to_string();
             Err(Rejection::invalid(format!(
-                "{what} can only contain numbers, letters, underscores, and allowed characters ({ALLOWED}), found {} \
+                "{what} can only contain numbers, letters, underscores, and allowed characters ({allowed}), found {} \
                  at {at}",
                 inserted(&wrong)
             )))
@@ -221,6 +234,9 @@ mod tests {
 
     #[test]
     fn roles_objects_and_groups() {
+        let limits = Limits::default();
+        let role = |name: &str| super::role(name, &limits);
+        let collection = |name: &str| super::collection(name, &limits);
         for name in ["r", "_r", "r$1", " r "] {
             assert_eq!(role(name), Ok(()), "{name}");
         }
@@ -235,7 +251,7 @@ mod tests {
             said(role("a-b")).1.starts_with("role name can only contain numbers, letters, underscores, and allowed")
         );
         assert!(said(role(&"r".repeat(256))).1.starts_with("the length of role name must be not greater than limit"));
-        assert_eq!((object("*"), privilege("*")), (Ok(()), Ok(())));
+        assert_eq!((object("*", &limits), privilege("*", &limits)), (Ok(()), Ok(())));
         assert!(said(role("a b")).1.ends_with("characters ($), found  at 1: invalid parameter"));
         let empty = "collection name should be not empty: invalid parameter[expected=not empty][actual=]";
         assert_eq!((said(collection("")).1.as_str(), collection("*")), (empty, Ok(())));

@@ -14,6 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use super::aliases::Aliases;
 use super::condition::Condition;
 use super::groups::members_by_group;
+use super::offered::OfferedPrivileges;
 use super::policy::{Groups, RolePolicy, UserPolicy};
 use crate::cluster::replica::{Change, ChangeFeed, Replica};
 use crate::config::PrivilegeGroups;
@@ -28,8 +29,7 @@ pub struct Policy {
     roles: HashMap<Box<str>, Arc<RolePolicy>>,
     groups: Arc<Groups>,
     public: Arc<RolePolicy>,
-    /// Whether the cluster runs Milvus 3.0, and so has its built-in groups.
-    pub is_3: bool,
+    pub offered: OfferedPrivileges,
 }
 
 impl Policy {
@@ -101,7 +101,7 @@ impl PolicyCache {
             roles: HashMap::new(),
             groups: Arc::default(),
             public: Arc::new(RolePolicy::compile(PUBLIC, Vec::new(), &Groups::new())),
-            is_3: false,
+            offered: OfferedPrivileges::default(),
         };
         let current = ArcSwap::from_pointee(nothing);
         Arc::new(PolicyCache { replica, settings, current, aliases: RwLock::default(), feed })
@@ -119,7 +119,7 @@ impl PolicyCache {
         }
         if changes.workers {
             feed.stale = true;
-            changes.everything |= self.replica.view()?.access().runs_3()? != self.current.load().is_3;
+            changes.everything |= OfferedPrivileges::of(self.replica.view()?.access())? != self.current.load().offered;
             feed.stale = changes.everything;
         }
         if changes.is_empty() {
@@ -166,8 +166,8 @@ impl PolicyCache {
 
 /// Reads the whole policy from the tables.
 fn read(view: AccessView<'_>, settings: &PrivilegeGroups) -> io::Result<Policy> {
-    let is_3 = view.runs_3()?;
-    let groups = Arc::new(members_by_group(view, settings, is_3)?);
+    let offered = OfferedPrivileges::of(view)?;
+    let groups = Arc::new(members_by_group(view, settings, offered)?);
     let mut roles = HashMap::new();
     for (name, _) in view.roles(None, usize::MAX)? {
         roles.insert(name.as_str().into(), role(view, &name, &groups)?);
@@ -177,7 +177,7 @@ fn read(view: AccessView<'_>, settings: &PrivilegeGroups) -> io::Result<Policy> 
         users.insert(name.as_str().into(), user(view, &name, row, &roles)?);
     }
     let public = public(&roles, &groups);
-    Ok(Policy { users, roles, groups, public, is_3 })
+    Ok(Policy { users, roles, groups, public, offered })
 }
 
 /// Reads the changed roles and users again. If groups changed, the roles that have custom groups are recompiled from
@@ -185,7 +185,7 @@ fn read(view: AccessView<'_>, settings: &PrivilegeGroups) -> io::Result<Policy> 
 fn amended(view: AccessView<'_>, settings: &PrivilegeGroups, old: &Policy, changes: Changes) -> io::Result<Policy> {
     let Changes { users: mut touched, roles: changed, groups: regrouped, .. } = changes;
     let (mut users, mut roles) = (old.users.clone(), old.roles.clone());
-    let groups = if regrouped { Arc::new(members_by_group(view, settings, old.is_3)?) } else { old.groups.clone() };
+    let groups = if regrouped { Arc::new(members_by_group(view, settings, old.offered)?) } else { old.groups.clone() };
     let with_groups: Vec<RolePolicy> = match regrouped {
         true => roles.values().filter(|role| role.has_groups()).map(|role| role.recompiled(&groups)).collect(),
         false => Vec::new(),
@@ -208,7 +208,7 @@ fn amended(view: AccessView<'_>, settings: &PrivilegeGroups, old: &Policy, chang
         }
     }
     let public = public(&roles, &groups);
-    Ok(Policy { users, roles, groups, public, is_3: old.is_3 })
+    Ok(Policy { users, roles, groups, public, offered: old.offered })
 }
 
 fn public(roles: &HashMap<Box<str>, Arc<RolePolicy>>, groups: &Groups) -> Arc<RolePolicy> {

@@ -3,6 +3,7 @@
 
 use super::built_in::BUILT_IN_GROUPS;
 use super::milvus_3;
+use super::offered::IMPORT_BINLOG;
 use crate::pb::common::ObjectPrivilege;
 use crate::state::access::{ObjectType, PrivilegeLevel};
 
@@ -70,7 +71,7 @@ impl Privilege {
         self.name().starts_with("Group") || self.name() == "All"
     }
 
-    /// Whether Milvus 2.6 does not know it.
+    /// Whether the tested patches of Milvus 2.6 do not know it.
     pub fn is_of_3(self) -> bool {
         let number = i32::from(self.0);
         number >= ObjectPrivilege::PrivilegeCreateSnapshot as i32
@@ -81,7 +82,8 @@ impl Privilege {
     pub fn level(self) -> Option<PrivilegeLevel> {
         let name = self.name();
         let group = BUILT_IN_GROUPS.iter().find(|group| group.name == name || group.own.contains(&name));
-        group.map(|group| group.level).or_else(|| milvus_3::level(name))
+        let of_patch = || (name == IMPORT_BINLOG).then_some(PrivilegeLevel::Cluster);
+        group.map(|group| group.level).or_else(|| milvus_3::level(name)).or_else(of_patch)
     }
 
     /// This privilege and those that it implies.
@@ -123,10 +125,8 @@ impl PrivilegeSet {
 
     /// The privileges of this level.
     pub fn of_level(level: PrivilegeLevel) -> Self {
-        let groups = BUILT_IN_GROUPS.iter().filter(|group| group.level == level);
-        let of_2 = groups.clone().fold(Self::NONE, |all, group| all.union(Self::of(group.own)));
-        let added = groups.flat_map(|group| milvus_3::added_to(group.name)).filter(|name| **name != milvus_3::RENAME);
-        added.fold(of_2, |all, name| all.union(Self::of(&[*name])))
+        let members = Self::ALL.iter().filter(|one| !one.is_group() && one.level() == Some(level));
+        members.fold(Self::NONE, |all, one| all.union(Self::only(one)))
     }
 
     pub fn is_empty(self) -> bool {
@@ -227,6 +227,7 @@ const GLOBAL_PRIVILEGES: &[&str] = &[
     "RestoreExternalSnapshot",
     "ExportSnapshot",
     "Expr",
+    IMPORT_BINLOG,
 ];
 
 #[cfg(test)]

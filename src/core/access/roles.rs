@@ -19,8 +19,8 @@ impl Accounts {
     /// Must run on the leader.
     pub async fn create_role(&self, asked: &CallContext<CreateRoleRequest>) -> Result<(), CallError> {
         let RoleEntity { name, description } = asked.message.entity.clone().unwrap_or_default();
-        names::role(&name)?;
         let config = self.metastore.config();
+        names::role(&name, &config.limits)?;
         crate::schema::new_name("role", &name, &config.limits)?;
         names::role_description(&description)?;
         let max_roles = config.limits.max_roles;
@@ -34,7 +34,7 @@ impl Accounts {
     /// Must run on the leader. Changes the description.
     pub async fn alter_role(&self, asked: &CallContext<AlterRoleRequest>) -> Result<(), CallError> {
         let AlterRoleRequest { role_name, description, .. } = asked.message.clone();
-        names::role(&role_name)?;
+        self.known_names().role(&role_name)?;
         names::role_description(&description)?;
         refuse_built_in(&role_name, "altered")?;
         let command = AccessCommand::AlterRole(AlterRole { name: role_name, description });
@@ -45,7 +45,7 @@ impl Accounts {
     /// Must run on the leader.
     pub async fn drop_role(&self, asked: &CallContext<DropRoleRequest>) -> Result<(), CallError> {
         let DropRoleRequest { role_name, force_drop, .. } = asked.message.clone();
-        names::role(&role_name)?;
+        self.known_names().role(&role_name)?;
         refuse_built_in(&role_name, "dropped")?;
         let command = AccessCommand::DropRole(DropRole { name: role_name, force: force_drop });
         let context = (ErrorCode::DropRoleFailure, "failed to check if drop role");
@@ -55,8 +55,8 @@ impl Accounts {
     /// Must run on the leader. Grants a role to a user or revokes it.
     pub async fn operate_user_role(&self, asked: &CallContext<OperateUserRoleRequest>) -> Result<(), CallError> {
         let OperateUserRoleRequest { username, role_name, r#type, .. } = asked.message.clone();
-        names::user(&username, &self.metastore.config().limits)?;
-        names::role(&role_name)?;
+        self.known_names().user(&username)?;
+        self.known_names().role(&role_name)?;
         let code = ErrorCode::OperateUserRoleFailure;
         let bind = match OperateUserRoleType::try_from(r#type) {
             Ok(OperateUserRoleType::AddUserToRole) => true,
@@ -72,7 +72,7 @@ impl Accounts {
     pub async fn select_role(&self, asked: &CallContext<SelectRoleRequest>) -> Result<SelectRoleResponse, CallError> {
         let SelectRoleRequest { role, include_user_info, .. } = &asked.message;
         if let Some(RoleEntity { name, .. }) = role {
-            names::role(name)?;
+            self.known_names().role(name)?;
         }
         let (name, with_users) = (role.as_ref().map(|role| role.name.clone()), *include_user_info);
         let read = move |view: AccessView<'_>| {

@@ -173,7 +173,7 @@ impl Accounts {
     pub async fn select_user(&self, asked: &CallContext<SelectUserRequest>) -> Result<SelectUserResponse, CallError> {
         let SelectUserRequest { user, include_role_info, .. } = &asked.message;
         if let Some(UserEntity { name }) = user {
-            names::user(name, &self.metastore.config().limits)?;
+            self.known_names().user(name)?;
         }
         let (name, with_roles) = (user.as_ref().map(|user| user.name.clone()), *include_role_info);
         let read = move |view: AccessView<'_>| {

@@ -10,14 +10,16 @@ use super::reader::{self, Kind};
 use super::schema::{self, SECRETS};
 use super::text::{hidden_cause, read_text};
 use super::tree::{Field, Node, joined};
-use super::{Args, Config, ConfigError, Given, Origin, Problem, hints};
+use super::{Args, Config, ConfigError, Given, Origin, Problem, as_typed, hints};
 
 /// For these keys an empty text is not the default. It is either a value, or refused because a variable that was
 /// forgotten must not choose another place or a well-known password.
-const EMPTY_IS_A_VALUE: [&str; 9] = [
+const EMPTY_IS_A_VALUE: [&str; 11] = [
     "node.data_dir",
     "cluster.secret",
     "etcd.root_path",
+    "limits.name_chars",
+    "limits.role_name_chars",
     "object_storage.bucket",
     "object_storage.root_path",
     "object_storage.access_key_id",
@@ -127,6 +129,13 @@ impl Layers {
         self.entries.get(key).is_some_and(|entry| entry.node != Node::Null)
     }
 
+    /// Returns the values in force that are probably not meant as they are written.
+    pub(super) fn doubts(&self) -> impl Iterator<Item = Problem> {
+        self.entries.iter().filter_map(|(key, entry)| {
+            Some(Problem { key: key.clone(), reason: as_typed::doubt(key, &entry.node)?.to_owned() })
+        })
+    }
+
     /// Returns `base` with the values that could be read.
     pub(super) fn apply(&self, base: &Config) -> Result<Config, ConfigError> {
         let mut tree = Node::Null;
@@ -207,7 +216,9 @@ impl Layers {
             self.entries.insert(key.to_owned(), Entry { node: node.clone(), place });
             return;
         }
+        let doubt = as_typed::doubt(key, node).map(|doubt| format!("; it {doubt}")).unwrap_or_default();
         for Problem { key, reason } in faults {
+            let reason = reason + &doubt;
             let hidden = "runs into the key of a secret; check the quotes, the commas and the indentation";
             self.problems.push(place.problem(&key, if quotes_a_secret(&reason) { hidden } else { &reason }));
         }

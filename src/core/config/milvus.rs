@@ -19,6 +19,8 @@ const CLUSTER: &str = "by-dev";
 const OLDEST_SUPPORTED: [u32; 3] = [2, 6, 14];
 /// With the `v`, YAML takes it for text and not for a number.
 const NEWEST_TESTED: &str = "v3.0";
+/// A key whose value `auto` leaves the decision to the coordinator.
+pub(crate) const WRITE_BEFORE_KEY: &str = "function.enableWriteBeforeMaterialization";
 /// Leaves room for the numbers of the partitions of a partition key.
 const PARTITION_BYTES_MAX: usize = 240;
 /// Milvus has three bits for it.
@@ -55,6 +57,8 @@ pub struct Milvus {
     pub refuse_unsupported_versions: Option<bool>,
     /// The newest minor version that counts as supported, such as `v3.0`.
     pub newest_version: String,
+    /// Whether the leader turns on `function.enableWriteBeforeMaterialization` once all nodes have it.
+    pub write_before_materialization: bool,
 }
 
 impl Default for Milvus {
@@ -72,6 +76,7 @@ impl Default for Milvus {
             proxy_client_port: 19530,
             refuse_unsupported_versions: None,
             newest_version: NEWEST_TESTED.to_owned(),
+            write_before_materialization: true,
         }
     }
 }

@@ -4,6 +4,7 @@
 
 mod address;
 mod args;
+mod as_typed;
 mod backup;
 mod balance;
 mod broadcast;
@@ -52,6 +53,7 @@ use serde::{Deserialize, Serialize};
 
 pub use address::{Host, HostPort};
 pub use args::{Args, Command, ConfigCommand};
+pub use as_typed::doubt_about_secret;
 pub use backup::{Backup, BackupLocation, BackupSchedule};
 pub use balance::{Settings, Weights};
 pub use broadcast::Broadcast;
@@ -61,6 +63,7 @@ pub use error::{ConfigError, Problem};
 pub use index::{BuildParams, DiskAnn, Index, ScalarIndexes};
 pub use join::Unlocated;
 pub use live::LiveConfig;
+pub(crate) use milvus::WRITE_BEFORE_KEY;
 pub use milvus::{Milvus, Names};
 pub use network::Network;
 pub use object_storage::{ObjectStorage, StorageKind};

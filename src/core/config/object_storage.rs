@@ -178,7 +178,10 @@ impl ObjectStorage {
             let Some(path) = file else { continue };
             match read_text(path) {
                 // Editors and `echo` end a file with a newline.
-                Ok(text) => *secret = Secret::new(text.trim_end_matches(['\n', '\r'])),
+                Ok(text) => {
+                    *secret =
+                        Secret::new(super::secrets::only_line(&text).unwrap_or(text.trim_end_matches(['\n', '\r'])))
+                }
                 Err(error) => problems.push(Problem {
                     key: format!("object_storage.{key}"),
                     reason: format!("cannot read {}: {error}", path.display()),

@@ -58,6 +58,7 @@ const ROWS: &[Row] = &[
     row!(Restart, milvus.proxy_http_port),
     row!(Restart, milvus.refuse_unsupported_versions),
     row!(Restart, milvus.newest_version),
+    row!(Live, milvus.write_before_materialization),
     // A new node would serve without passwords until it had learnt these.
     row!(Node, security),
     row!(Restart, backup),

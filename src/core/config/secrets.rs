@@ -17,14 +17,27 @@ pub fn read_secrets(path: &Path) -> Result<Vec<Secret>, String> {
     parse(&read(path)?).map_err(|reason| format!("{}: {reason}", path.display()))
 }
 
-/// Reads a file with one password. White space on its line is part of it.
+/// Reads a file with one password. White space and quotes on its line are part of it.
 pub fn read_password(path: &Path) -> Result<Secret, String> {
     let text = read(path)?;
-    let lines: Vec<&str> = text.split(['\r', '\n']).filter(|line| !line.trim().is_empty()).collect();
-    match lines.as_slice() {
-        [password] => Ok(Secret::new(*password)),
-        _ => Err(format!("{}: has {} lines, expected one with the password", path.display(), lines.len())),
+    let line = only_line(&text).ok_or_else(|| {
+        let count = filled_lines(&text).count();
+        format!("{}: has {count} lines, expected one with the password", path.display())
+    });
+    line.map(Secret::new)
+}
+
+/// Returns the only line of a file, or else the only one that is no comment.
+pub(super) fn only_line(text: &str) -> Option<&str> {
+    let mut lines: Vec<&str> = filled_lines(text).collect();
+    if lines.len() > 1 {
+        lines.retain(|line| !line.trim_start().starts_with('#'));
     }
+    lines.pop().filter(|_| lines.is_empty())
+}
+
+fn filled_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.split(['\r', '\n']).filter(|line| !line.trim().is_empty())
 }
 
 fn read(path: &Path) -> Result<String, String> {

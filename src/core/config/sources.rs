@@ -10,7 +10,7 @@ use super::milvus_keys::MilvusConfig;
 use super::schema::SECRETS;
 use super::tree::Node;
 use super::variables::PREFIX;
-use super::{Args, Config, ConfigError, Given, HostPort, Listen, Origin, Problem, Secret, is_secret, log_level};
+use super::{Args, Config, ConfigError, Given, HostPort, Listen, Names, Origin, Problem, Secret, is_secret, log_level};
 
 /// A node may report a file long after it has written it. A smaller number is probably Milvus' number of seconds.
 const MISSING_TOLERANCE_MS_LOW: u64 = 60 * 60 * 1000;
@@ -141,6 +141,7 @@ impl Sources {
         }
         let mut doubts = config.clean();
         doubts.extend(self.doubts(&config));
+        doubts.extend(layers.doubts().chain(unnamed_cluster(&config)));
         let mut problems = config.problems();
         problems.retain(|problem| !self.tolerated.contains(problem));
         problems.extend(contradicted_scheme(&config, &layers));
@@ -277,6 +278,17 @@ fn complete_for_milvus(config: &mut Config, layers: &Layers) {
             *listen = listed.listener();
         }
     }
+}
+
+/// In Milvus the name does not follow the root path, so a user who changes only that path does not expect it to.
+fn unnamed_cluster(config: &Config) -> Option<Problem> {
+    let (ours, usual) = (config.names().cluster, Names::default().cluster);
+    let reason = format!(
+        "is not set, so it is `{ours}`, like etcd.root_path. Milvus' processes are refused unless it is their \
+         msgChannel.chanNamePrefix.cluster, by default `{usual}`; set it to that name"
+    );
+    let is_doubtful = config.milvus.cluster_name.is_none() && ours != usual;
+    is_doubtful.then(|| Problem { key: "milvus.cluster_name".to_owned(), reason })
 }
 
 /// The scheme before an address is dropped, so it must not say anything else than `object_storage.ssl`.

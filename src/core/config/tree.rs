@@ -9,11 +9,17 @@ use serde_json::Value;
 const LONE_TAG: &str = "a value that begins with ! needs quotes";
 
 /// The parser's messages that may quote the file or are hard to understand, and what to say instead.
-const CAUSES: [(&str, &str); 4] = [
+const CAUSES: [(&str, &str); 10] = [
     (LONE_TAG, LONE_TAG),
     ("invalid value", "the value does not fit its tag"),
     ("invalid type", "a key must be a name; a value that begins with { needs quotes"),
     ("unknown anchor", "unknown anchor; a value that begins with * needs quotes"),
+    ("while scanning an alias", "a value that begins with * needs quotes"),
+    ("while scanning an anchor", "a value that begins with & needs quotes"),
+    ("while scanning a block scalar", "a value that begins with | or > needs quotes"),
+    ("cannot start any token", "a value that begins with @, % or ` needs quotes"),
+    ("mapping values are not allowed", "check the indentation; a value with a colon before a space needs quotes"),
+    ("unknown escape character", "a value with a backslash needs single quotes"),
 ];
 
 #[derive(Clone, PartialEq)]

@@ -206,7 +206,7 @@ impl Config {
     fn check_limits(&self, found: &mut Problems) {
         // No limit is useful at 0 or below, and none is meant to exceed the maximum.
         if let Ok(Value::Mapping(limits)) = serde_yaml_ng::to_value(&self.limits) {
-            for (name, value) in &limits {
+            for (name, value) in limits.iter().filter(|(_, value)| value.is_number()) {
                 let holds = value.as_u64().is_some_and(|value| (1..=LIMIT_MAX).contains(&value));
                 found.check(holds, format!("limits.{}", name.as_str().unwrap_or_default()), || {
                     let value = value.as_i64().map_or_else(|| "it".to_owned(), |value| value.to_string());

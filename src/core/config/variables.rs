@@ -33,10 +33,6 @@ impl Layers {
     }
 
     fn add_variable(&mut self, variable: &str, key: &str, text: &str) {
-        if text.ends_with('\r') {
-            let reason = format!("ends with a carriage return, which a name or a path would keep ({variable})");
-            self.warnings.push(Problem { key: key.to_owned(), reason });
-        }
         let origin = Origin::Variable(variable.to_owned());
         self.add(Given { key: key.to_owned(), text: unquoted(text).to_owned(), origin });
     }

@@ -55,7 +55,8 @@ impl Identity {
         if let Some(cluster) = named(CLUSTER).filter(|cluster| *cluster != self.cluster) {
             self.strays.clusters.note(cluster);
             let own = &self.cluster;
-            return Some(format!("cross cluster routing[expectCluster={cluster}][actualCluster={own}]"));
+            let advice = "Roost's milvus.cluster_name must be the same as msgChannel.chanNamePrefix.cluster";
+            return Some(format!("{advice}: cross cluster routing[expectCluster={cluster}][actualCluster={own}]"));
         }
         let meant: i64 = named(SERVER_ID)?.parse().ok()?;
         if meant == self.id.load(Ordering::Relaxed) {
@@ -112,7 +113,8 @@ mod tests {
         assert_eq!(said(&[]), None);
         assert_eq!(said(&[("cluster", "by-dev"), ("serverid", "7")]), None, "no id is published");
         let other = said(&[("cluster", "sales")]).unwrap();
-        assert_eq!(other, "cross cluster routing[expectCluster=sales][actualCluster=by-dev]");
+        assert!(other.ends_with(": cross cluster routing[expectCluster=sales][actualCluster=by-dev]"), "{other}");
+        assert!(other.contains("milvus.cluster_name"));
         let value = br#"{"ServerID":7,"ServerName":"mixcoord","Address":"a:1"}"#.to_vec();
         let put = PutRequest { key: b"by-dev/meta/session/mixcoord".to_vec(), value, ..PutRequest::default() };
         let command = Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()));

@@ -6,6 +6,7 @@
 //! - `task`: the leader's work. It commits the session prefix and, if so configured, publishes the coordinator's
 //!   address (`publish`), so that Milvus' processes find it;
 //! - `version_gate`: nodes of unsupported versions; `wal_kind`: nodes with different logs; `metrics`;
+//! - `auto_setting`: the switch that waits for the versions of all nodes;
 //! - `milvus_channel`: connections to Milvus' processes; `streaming`: calls to streaming nodes, with their errors in
 //!   `streaming_error`; `file_resources`: gives nodes the files of analyzers;
 //! - `addressee`: rejects calls that are meant for another coordinator; `strays`: remembers their callers;
@@ -14,6 +15,7 @@
 //! The node's side is `crate::client`.
 
 mod addressee;
+mod auto_setting;
 pub mod exit;
 mod features;
 pub mod file_resources;
@@ -39,5 +41,5 @@ pub use publish::Publish;
 pub use service::SessionService;
 pub use strays::StrayCallers;
 pub use task::SessionTask;
-pub use version_gate::VersionGate;
+pub use version_gate::{VersionGate, untested_version};
 pub use watch::WorkerHub;

@@ -263,7 +263,11 @@ fn is_coordinated(version: &str) -> bool {
 }
 
 pub(super) fn put_if_missing(request: PutRequest) -> TxnRequest {
-    TxnRequest { compare: vec![unchanged(request.key.clone(), None)], success: vec![put(request)], failure: Vec::new() }
+    put_if_unchanged(request, None)
+}
+
+pub(super) fn put_if_unchanged(request: PutRequest, row: Option<&KeyValue>) -> TxnRequest {
+    TxnRequest { compare: vec![unchanged(request.key.clone(), row)], success: vec![put(request)], failure: Vec::new() }
 }
 
 fn put(request: PutRequest) -> RequestOp {

@@ -7,16 +7,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::auto_setting::AutoSetting;
 use super::proxy::SessionFolder;
 use super::publish::{Publish, Publisher};
-use super::{VersionGate, wal_kind};
+use super::{VersionGate, untested_version, wal_kind};
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::{Leader, LeaderTask};
 use crate::cluster::lessor::Lessor;
 use crate::cluster::loads::Loads;
 use crate::cluster::replica::Change;
+use crate::config::{LiveConfig, WRITE_BEFORE_KEY};
 use crate::state::{Command, Event, WorkerCommand, worker};
 
 /// Interval at which the leader renews its published sessions and cleans up the loads of workers.
@@ -30,6 +32,7 @@ pub struct SessionTask {
     /// Milvus' etcd.rootPath.
     root: String,
     versions: VersionGate,
+    config: LiveConfig,
     publisher: Option<Publisher>,
 }
 
@@ -50,12 +53,13 @@ impl SessionTask {
         publish: Publish,
         ip: Option<IpAddr>,
         versions: VersionGate,
+        config: LiveConfig,
     ) -> Arc<Self> {
         let publisher = match publish {
             Publish::Never => None,
             Publish::UnlessTaken | Publish::Always => Some(Publisher::new(lessor, root, publish, ip)),
         };
-        Arc::new(SessionTask { loads, root: root.to_owned(), versions, publisher })
+        Arc::new(SessionTask { loads, root: root.to_owned(), versions, config, publisher })
     }
 
     /// Commits the session prefix and the served versions, unless the tables already hold them.
@@ -88,7 +92,16 @@ impl SessionTask {
         Ok(())
     }
 
-    /// Logs each node of an unsupported version once. `named` holds those that were logged and still exist.
+    async fn switch_auto_setting(&self, leader: &Leader, wait: &mut AutoSetting) -> Result<(), CallError> {
+        let command = wait.due(leader.view()?.as_ref(), &self.root, Instant::now())?;
+        if let Some(command) = command {
+            leader.propose(command).await?;
+            tracing::info!("all nodes of Milvus have {WRITE_BEFORE_KEY}, which is now on");
+        }
+        Ok(())
+    }
+
+    /// Logs each node of an unsupported or untested version once. `named` holds those that were logged and still exist.
     fn name_unsupported(&self, leader: &Leader, named: &mut BTreeSet<i64>) -> io::Result<()> {
         let view = leader.view()?;
         if SessionFolder::under(&self.root).has_another_coordinator(view.as_ref(), &leader.replica().members())? {
@@ -97,7 +110,7 @@ impl SessionTask {
         let versions = self.versions.at(&view)?;
         let before = std::mem::take(named);
         for worker in view.workers()? {
-            let Some(complaint) = versions.complaint(&worker) else { continue };
+            let Some(complaint) = versions.complaint(&worker).or_else(|| untested_version(&worker)) else { continue };
             if named.insert(worker.id) && !before.contains(&worker.id) {
                 let role = worker::role_name(worker.role());
                 tracing::warn!(server = worker.id, role, address = worker.address, "{complaint}");
@@ -161,7 +174,7 @@ impl LeaderTask for SessionTask {
             tokio::time::sleep(SESSION_RETRY_DELAY).await;
         }
         let mut published = None;
-        let mut named = BTreeSet::new();
+        let (mut named, mut auto_setting) = (BTreeSet::new(), AutoSetting::default());
         let mut due = interval(SESSIONS_INTERVAL);
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -181,6 +194,11 @@ impl LeaderTask for SessionTask {
                     // If the tables cannot be read, the node stops.
                     let _ = self.name_unsupported(leader, &mut named);
                     self.keep_up(leader, &mut published).await;
+                    if published.is_none() || !self.config.get().milvus.write_before_materialization {
+                        auto_setting = AutoSetting::default();
+                    } else if let Err(error) = self.switch_auto_setting(leader, &mut auto_setting).await {
+                        tracing::debug!(term = leader.term(), %error, "{WRITE_BEFORE_KEY} not stored");
+                    }
                 }
             }
         }

@@ -53,7 +53,15 @@ async fn solo_on(replica: Arc<SoloReplica>, publish: Publish, settings: Milvus) 
     let metrics = Arc::new(Metrics::new());
     let relay = Relay::new(replica.clone(), proposer.clone(), lessor.clone(), loads.clone(), peers, requests, metrics);
     let versions = VersionGate::of(&settings);
-    let task = SessionTask::new(lessor.clone(), loads.clone(), "by-dev", publish, None, versions);
+    let task = SessionTask::new(
+        lessor.clone(),
+        loads.clone(),
+        "by-dev",
+        publish,
+        None,
+        versions,
+        crate::config::LiveConfig::new(Default::default()),
+    );
     clock.settled_for(1);
     replica.lead(1);
     tokio::spawn(leader::run(proposer, vec![lessor, task]));
@@ -226,6 +234,42 @@ async fn nothing_is_published_before_a_node_needs_it_or_where_another_milvus_kee
     assert_eq!((lease, solo.session("mixcoord")), (None, None), "another Milvus lives here");
     bold.keep(&leader, &mut lease).await;
     assert!(lease.is_some() && solo.session("mixcoord").is_some(), "an operator knows better");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_auto_setting_is_switched_a_minute_after_the_last_older_node() {
+    const KEY: &str = "by-dev/config/functionenablewritebeforematerialization";
+    let solo = solo(Publish::Never).await;
+    let (mut wait, began) = (super::auto_setting::AutoSetting::default(), tokio::time::Instant::now());
+    let mut due = |s| {
+        let now = began + std::time::Duration::from_secs(s);
+        wait.due(solo.replica.view().unwrap().as_ref(), "by-dev", now).unwrap()
+    };
+    solo.register_version("new", 60, "2.6.23").await;
+    assert!(due(0).is_none());
+    let (_, lease) = solo.register_version("old", 60, "2.6.22").await;
+    assert!(due(60).is_none());
+    solo.keyspace(KeyspaceCommand::RevokeLease { id: lease }).await;
+    assert!(due(70).is_none() && due(129).is_none());
+    let overtaken = due(130).unwrap();
+    solo.put(KEY, "false").await;
+    solo.submit(overtaken).await;
+    assert!(due(140).is_none() && solo.key(KEY).unwrap().value == b"false", "an operator's decision stays");
+    solo.put(KEY, "auto").await;
+    assert!(due(150).is_none());
+    solo.submit(due(210).unwrap()).await;
+    assert_eq!(solo.key(KEY).unwrap().value, b"true");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_are_told_the_lowest_supported_version() {
+    let solo = solo(Publish::Never).await;
+    let told = || VersionGate::of(&Default::default()).for_clients(&solo.replica.view().unwrap()).unwrap();
+    assert_eq!(told(), crate::MILVUS_VERSION);
+    for (version, expected) in [("3.0.8", "3.0.8"), ("2.6.22", "2.6.22"), ("2.5.9", "2.6.22"), ("2.6", "2.6.22")] {
+        solo.register_version(version, 60, version).await;
+        assert_eq!(told(), expected, "{version}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,10 +3,11 @@
 
 use std::io;
 
+use crate::MILVUS_VERSION;
 use crate::config::Milvus;
 use crate::pb::store::{Worker, WorkerRole};
 use crate::state::View;
-use crate::state::worker::{self, MILVUS_3, VersionRange};
+use crate::state::worker::{self, MILVUS_3, VersionRange, exact_version, tested_before};
 
 /// The supported versions, and the operator's choice about the others.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +40,16 @@ impl VersionGate {
         Ok(refuses.unwrap_or(!view.has_old_defaults()?).then_some(supported))
     }
 
+    /// Returns the version of Milvus that clients are told: the lowest among the supported nodes, since every node has
+    /// its features.
+    pub fn for_clients(&self, view: &View<'_>) -> io::Result<String> {
+        let gate = self.at(view)?;
+        let supported = view.workers()?.into_iter().filter(|worker| !gate.supported.excludes(&worker.version));
+        let lowest = supported.filter_map(|worker| exact_version(&worker.version)).min();
+        let known = lowest.or(view.access().runs_3()?.then_some(MILVUS_3));
+        Ok(known.map_or_else(|| MILVUS_VERSION.to_owned(), dotted))
+    }
+
     /// Returns what an operator must know about the worker's version, or `None` if it is supported.
     pub fn complaint(&self, worker: &Worker) -> Option<String> {
         if !worker.refused && !self.supported.excludes(&worker.version) {
@@ -54,4 +65,17 @@ impl VersionGate {
         let version = worker.version.escape_debug();
         Some(format!("unsupported version {version}, Roost serves {}{since}; {effect}", self.supported))
     }
+}
+
+/// Names a version that is newer than the tested ones. That is no fault, and the node gets work.
+pub fn untested_version(worker: &Worker) -> Option<String> {
+    let tested = dotted(tested_before(&worker.version)?);
+    Some(format!(
+        "version {} is newer than {tested}, the newest that Roost is tested with",
+        worker.version.escape_debug()
+    ))
+}
+
+fn dotted([major, minor, patch]: [u32; 3]) -> String {
+    format!("{major}.{minor}.{patch}")
 }

@@ -72,11 +72,14 @@ pub async fn missing(settings: &ObjectStorage, files: Vec<String>, wait: Duratio
     answer.unwrap_or_else(|_| Err(format!("it has not answered within {wait:.1?}")))
 }
 
+/// How [`place`] begins for a local store.
+pub const LOCAL_PLACE: &str = "the folder ";
+
 /// Says where these settings look for files.
 pub fn place(settings: &ObjectStorage) -> String {
     let ObjectStorage { address, bucket, root_path, .. } = settings;
     match settings.kind {
-        StorageKind::Local => format!("the folder {root_path}"),
+        StorageKind::Local => format!("{LOCAL_PLACE}{root_path}"),
         _ => format!("the store at {address} (bucket {bucket:?}, root path {root_path:?})"),
     }
 }

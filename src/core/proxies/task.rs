@@ -12,6 +12,7 @@ use super::changes::{changes_limits, is_irrelevant, stale_after};
 use super::connection::{ProxyConnection, Shared};
 use super::invalidation::Invalidation;
 use super::statuses::ProxyStatuses;
+use crate::access::OfferedPrivileges;
 use crate::cluster::leader::{Leader, LeaderTask};
 use crate::cluster::replica::Change;
 use crate::config::{Config, LiveConfig};
@@ -98,8 +99,8 @@ impl LeaderTask for ProxyTask {
     }
 }
 
-fn runs_3(leader: &Leader) -> io::Result<bool> {
-    leader.replica().view()?.access().runs_3()
+fn offered_privileges(leader: &Leader) -> Option<OfferedPrivileges> {
+    OfferedPrivileges::of(leader.replica().view().ok()?.access()).ok()
 }
 
 /// The state of one term. Dropping it ends all connections.
@@ -113,14 +114,14 @@ struct LeaderState<'t> {
     /// The cached catalogue of limits; `None` after a change.
     catalogue: Option<Arc<Catalogue>>,
     /// Whether the built-in groups of privileges are those of Milvus 3.0.
-    runs_3: bool,
+    privileges: Option<OfferedPrivileges>,
 }
 
 impl<'t> LeaderState<'t> {
     fn new(task: &'t ProxyTask, leader: &'t Leader) -> Self {
         let (links, tasks) = (BTreeMap::new(), JoinSet::new());
-        let runs_3 = runs_3(leader).unwrap_or_default();
-        LeaderState { task, leader, links, tasks, sessions_changed: true, catalogue: None, runs_3 }
+        let privileges = offered_privileges(leader);
+        LeaderState { task, leader, links, tasks, sessions_changed: true, catalogue: None, privileges }
     }
 
     /// Updates the connections to match the registered proxies, if these may have changed.
@@ -189,10 +190,10 @@ impl<'t> LeaderState<'t> {
         }
     }
 
-    /// The built-in groups change with the last node of an upgrade, after the other proxies have read them.
+    /// The built-in groups change with some node of an upgrade, after the other proxies have read them.
     fn follow_version(&mut self) {
-        let now = runs_3(self.leader).unwrap_or(!self.runs_3);
-        if std::mem::replace(&mut self.runs_3, now) != now {
+        let now = offered_privileges(self.leader);
+        if std::mem::replace(&mut self.privileges, now) != now || now.is_none() {
             self.invalidate(&[Invalidation::Policy]);
         }
     }

@@ -97,6 +97,9 @@ pub(super) fn partition(schema: &CollectionSchema, asked: i64, limits: &Limits) 
         });
     }
     match (key, asked) {
+        (None, _) if limits.require_partition_key => Err(Rejection::missing(
+            "partition key must be set when creating the collection because the mustUsePartitionKey config is true",
+        )),
         (None, 0) => Ok(None),
         (None, _) => {
             Err(Rejection::invalid("num_partitions should only be specified with partition key field enabled"))

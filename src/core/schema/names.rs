@@ -100,12 +100,13 @@ fn field_name(name: &str) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks the name of a new field, struct field or member. Milvus 3.0 has one more keyword, in any case.
+/// Checks the name of a new field, struct field or member. Milvus 3.0 has keywords that count in any case.
 pub(super) fn new_field(name: &str, limits: &Limits) -> Result<(), Rejection> {
     field_name(name)?;
     super::bounds::check_padded(name)?;
     let name = name.trim();
-    if limits.dialect.is_3() && name.eq_ignore_ascii_case("null") {
+    let is_keyword = |(word, counts): (&str, bool)| counts && name.eq_ignore_ascii_case(word);
+    if [("null", limits.dialect.is_3()), ("like", limits.like_in_any_case)].into_iter().any(is_keyword) {
         let detail = format!("Invalid field name: {name}. {name} is keyword in milvus.");
         return Err(Rejection::FieldInvalidName { field: name.to_owned(), detail });
     }

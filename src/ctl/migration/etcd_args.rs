@@ -13,7 +13,7 @@ use crate::etcd::store::{Credentials, Store};
 use crate::exit::Failure;
 use crate::output::warn;
 use crate::tls::EtcdTlsArgs;
-use crate::user::first_line;
+use crate::user::{first_line, warn_about_password};
 
 const PASSWORD_VARIABLE: &str = "ROOSTCTL_ETCD_PASSWORD";
 const LOGIN_HINT: &str = "--etcd-user, and --etcd-password-file or ROOSTCTL_ETCD_PASSWORD";
@@ -47,6 +47,7 @@ impl Login {
                 .map_err(|error| Failure::io(format_args!("the password in {}", path.display()), &error))?,
             None => unquoted(&std::env::var(PASSWORD_VARIABLE).unwrap_or_default()).to_owned(),
         };
+        warn_about_password(&password);
         let Some(name) = self.etcd_user.clone() else {
             if !password.is_empty() {
                 warn("the password for the etcd has no effect without --etcd-user");

@@ -1,6 +1,7 @@
 //! Compares what the old cluster needs with Roost's settings. The metadata alone would import well, and the fault would
 //! show only when the nodes have started, and the old etcd may no longer be used.
 
+use roost_core::objects::sample::LOCAL_PLACE;
 use roost_core::pb::migration::CheckSettingsResponse;
 use roost_migration::Needs;
 use serde::Serialize;
@@ -49,6 +50,7 @@ impl Preflight {
         };
         self.obstacles.extend(other_channels(needs, &answer));
         self.obstacles.extend(other_wal(needs, &answer.wal));
+        self.obstacles.extend(doubled_root(needs, &answer));
         self.judge_store(answer, files.len(), is_running);
         Ok(())
     }
@@ -107,10 +109,36 @@ fn other_channels(needs: &Needs, own: &CheckSettingsResponse) -> Option<String> 
     })
 }
 
+fn doubled_root(needs: &Needs, own: &CheckSettingsResponse) -> Option<String> {
+    const ADVICE: &str = "Milvus 3.0.0 and 3.0.1 keep the rows of a local store where Roost does not look, and only a \
+                          standalone moves them: upgrade it to 3.0.2 or later first";
+    let is_affected = needs.doubles_local_root && own.store.starts_with(LOCAL_PLACE) && !own.missing_files.is_empty();
+    is_affected.then(|| ADVICE.to_owned())
+}
+
 fn other_wal(needs: &Needs, own: &str) -> Option<String> {
     let theirs = needs.wals.first().filter(|_| !own.is_empty() && !needs.wals.contains(own))?;
     Some(format!(
         "Milvus' log is {theirs}, but Roost's streaming.wal (mq.type) is {own}, so Roost would not start again: \
          correct it"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::config::{ObjectStorage, StorageKind};
+
+    use super::*;
+
+    #[test]
+    fn only_missing_files_of_a_local_store_demand_the_upgrade() {
+        let is_demanded = |doubles_local_root, kind, missing: usize| {
+            let store = roost_core::objects::sample::place(&ObjectStorage { kind, ..Default::default() });
+            let own = CheckSettingsResponse { store, missing_files: vec!["f".into(); missing], ..Default::default() };
+            doubled_root(&Needs { doubles_local_root, ..Default::default() }, &own).is_some()
+        };
+        assert!(is_demanded(true, StorageKind::Local, 1));
+        assert!(!is_demanded(true, StorageKind::Local, 0) && !is_demanded(true, StorageKind::Remote, 1));
+        assert!(!is_demanded(false, StorageKind::Local, 1));
+    }
 }

@@ -27,9 +27,17 @@ fn required(value: &str, field: &str, call: &str) -> Result<(), Rejection> {
 }
 
 impl DataCoord {
+    /// Checks the name by which a call refers to a snapshot.
+    pub(crate) fn check_snapshot_name(&self, database: &str, collection: &str, name: &str) -> Result<(), Rejection> {
+        names::unless_existing(names::snapshot(name, &self.metastore.config().limits), &self.metastore, |view| {
+            let collection_id = named_collection(view, database, collection)?.id;
+            Ok(SnapshotView::new(view.as_ref()).named(collection_id, name)?.is_some())
+        })
+    }
+
     pub async fn create_snapshot_named(&self, asked: &CallContext<CreateSnapshotRequest>) -> Result<(), CallError> {
         let CreateSnapshotRequest { name, description, db_name, collection_name, .. } = asked.message.clone();
-        names::snapshot(&name)?;
+        names::snapshot(&name, &self.metastore.config().limits)?;
         let protection_ms = calls::protection_ms(asked.message.compaction_protection_seconds)?;
         let collection_id = self.collection(asked, &db_name, &collection_name).await?.id;
         self.take_snapshot(&asked.call, CreateSnapshot { collection_id, name, description, protection_ms }).await
@@ -37,7 +45,7 @@ impl DataCoord {
 
     pub async fn drop_snapshot_named(&self, asked: &CallContext<DropSnapshotRequest>) -> Result<(), CallError> {
         let DropSnapshotRequest { name, db_name, collection_name, .. } = asked.message.clone();
-        names::snapshot(&name)?;
+        self.check_snapshot_name(asked.database(&db_name), &collection_name, &name)?;
         required(&collection_name, "collection_name", "drop snapshot")?;
         let collection_id = self.collection(asked, &db_name, &collection_name).await?.id;
         self.release_snapshot(&asked.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
@@ -63,7 +71,7 @@ impl DataCoord {
         asked: &CallContext<DescribeSnapshotRequest>,
     ) -> Result<DescribeSnapshotResponse, CallError> {
         let DescribeSnapshotRequest { name, db_name, collection_name, .. } = &asked.message;
-        names::snapshot(name)?;
+        self.check_snapshot_name(asked.database(db_name), collection_name, name)?;
         required(collection_name, "collection_name", "describe snapshot")?;
         let view = self.metastore.view(&asked.call).await?;
         let collection = named_collection(&view, asked.database(db_name), collection_name)?;
@@ -85,7 +93,7 @@ impl DataCoord {
     ) -> Result<RestoreSnapshotResponse, CallError> {
         let RestoreSnapshotRequest { name, db_name, collection_name, target_db_name, target_collection_name, .. } =
             &asked.message;
-        names::snapshot(name)?;
+        self.check_snapshot_name(asked.database(db_name), collection_name, name)?;
         required(collection_name, "collection_name", "restore snapshot")?;
         required(target_collection_name, "target_collection_name", "restore snapshot")?;
         check_collection_name(target_collection_name)?;
@@ -129,7 +137,7 @@ impl DataCoord {
         asked: &CallContext<PinSnapshotDataRequest>,
     ) -> Result<PinSnapshotDataResponse, CallError> {
         let PinSnapshotDataRequest { name, db_name, collection_name, ttl_seconds, .. } = &asked.message;
-        names::snapshot(name)?;
+        self.check_snapshot_name(asked.database(db_name), collection_name, name)?;
         required(collection_name, "collection_name", "pin snapshot data")?;
         let for_ms = calls::pin_ms(*ttl_seconds)?;
         let collection_id = self.collection(asked, db_name, collection_name).await?.id;

@@ -2,7 +2,6 @@
 
 use std::io;
 
-use roost_core::access::names;
 use roost_core::client::data::collection_snapshots_server::CollectionSnapshots;
 use roost_core::client::data::*;
 use roost_core::cluster::call::Call;
@@ -49,7 +48,7 @@ impl SnapshotService {
     }
 
     async fn collection_id(&self, call: &Call, snapshot: &SnapshotName) -> Result<i64, CallError> {
-        names::snapshot(&snapshot.name)?;
+        self.0.check_snapshot_name(database_or_default(&snapshot.db_name), &snapshot.collection, &snapshot.name)?;
         owner(&self.0.metastore.view(call).await?, snapshot)
     }
 

@@ -9,7 +9,7 @@ mod woodpecker;
 
 use roost_core::config::Config;
 use roost_core::state::View;
-use roost_core::state::worker::{is_3, parse_version};
+use roost_core::state::worker::{PatchChange, is_3, parse_version};
 
 use crate::kinds::{Fate, Kind};
 use crate::{Error, Meta, Records, Report, Result, Target, milvus3};
@@ -78,6 +78,8 @@ pub(crate) fn is_of_3(meta: &Meta<'_>) -> Result<bool> {
 }
 
 pub(crate) fn import(meta: &Meta<'_>, logs: &Logs, records: &mut dyn Records, report: &mut Report) -> Result<()> {
+    let version = meta.get(VERSION)?.map(|entry| String::from_utf8_lossy(&entry.value).into_owned());
+    report.needs.doubles_local_root = version.is_some_and(|version| !PatchChange::SingleLocalRoot.is_in(&version));
     counters::import(meta, records, report)?;
     logs.check(meta, report)?;
     shared::import(meta, &logs.folders, records, report)

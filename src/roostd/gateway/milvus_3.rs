@@ -11,7 +11,7 @@ use super::Gateway;
 impl Gateway {
     /// Reads no table: the compiled policy follows the nodes' versions.
     pub(super) fn runs_3(&self) -> Result<bool, CallError> {
-        Ok(self.policy.current()?.is_3)
+        Ok(self.policy.current()?.offered.is_3)
     }
 
     /// Fails if the property `key` names a resource group that does not exist.

@@ -95,7 +95,7 @@ impl Gateway {
         let timestamp = self.oracle.allocate(1, asked.call.deadline).await?;
         self.catalog.require_database(&asked.call, asked.database("")).await?;
         let server_info = ServerInfo {
-            build_tags: VERSION.to_owned(),
+            build_tags: VERSION.replacen(MILVUS_VERSION, &self.catalog.milvus_version()?, 1),
             deploy_mode: "DISTRIBUTED".to_owned(),
             ..ServerInfo::default()
         };

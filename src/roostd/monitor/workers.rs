@@ -1,10 +1,11 @@
 //! Checks Milvus' processes, and remembers those that have left.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use futures::future::join_all;
 use roost_core::nodes::proxy::SessionFolder;
+use roost_core::nodes::untested_version;
 use roost_core::pb::store::{Worker, WorkerRole};
 use roost_core::state::worker::role_name;
 
@@ -14,6 +15,7 @@ use super::names::NameMismatch;
 
 /// Query nodes refuse loads above this use of their memory (Milvus: overloadedMemoryThresholdPercentage).
 const MEMORY_HIGH_PERCENT: f64 = 90.0;
+const IDS_NAMED: usize = 10;
 const DEPARTURES_KEPT: usize = 64;
 
 impl Monitor {
@@ -23,8 +25,27 @@ impl Monitor {
         workers.iter().for_each(|worker| processes.entry(worker.id).or_default().push(worker.clone()));
         let checks: Vec<_> = processes.into_values().map(|roles| self.node(roles)).collect();
         let nodes: Vec<Checked> = join_all(checks).await.into_iter().flatten().collect();
-        let (state, message) = overall(nodes.iter().map(|node| node.state), "nodes");
+        let (state, counted) = overall(nodes.iter().map(|node| node.state), "nodes");
+        let message = Vec::from_iter([counted].into_iter().chain(self.untested(workers))).join("; ");
         (Outcome::new(state.min(State::Degraded), message, []).of("cluster", "nodes", began.elapsed()), nodes)
+    }
+
+    /// Returns a sentence for each supported version that is newer than the tested ones, with its nodes.
+    fn untested(&self, workers: &[Worker]) -> Vec<String> {
+        let mut by_version = BTreeMap::<String, BTreeSet<i64>>::new();
+        for worker in workers {
+            if let Some(note) = untested_version(worker).filter(|_| self.versions.complaint(worker).is_none()) {
+                by_version.entry(note).or_default().insert(worker.id);
+            }
+        }
+        let sentence = |(note, ids): (String, BTreeSet<i64>)| {
+            let more = if ids.len() > IDS_NAMED { ", ..." } else { "" };
+            format!(
+                "{note} (nodes {}{more})",
+                Vec::from_iter(ids.iter().take(IDS_NAMED).map(i64::to_string)).join(", ")
+            )
+        };
+        by_version.into_iter().map(sentence).collect()
     }
 
     async fn node(&self, mut roles: Vec<Worker>) -> Option<Checked> {

@@ -130,7 +130,15 @@ impl Workers {
         let hub = WorkerHub::new(replica.clone());
         let versions = VersionGate::of(&config.milvus);
         let (root, ip) = (&config.etcd.root_path, config.advertise.coordinator_ip);
-        let task = SessionTask::new(services.lessor.clone(), loads.clone(), root, publish, ip, versions);
+        let task = SessionTask::new(
+            services.lessor.clone(),
+            loads.clone(),
+            root,
+            publish,
+            ip,
+            versions,
+            services.config.clone(),
+        );
         let service = SessionService::new(
             services.metastore.clone(),
             services.relay.clone(),

@@ -70,7 +70,7 @@ impl Planner<'_> {
         if let Some(example) = own_keys.iter().find(|own| is_within(own, key)) {
             return Err(format!("{key} is a group of settings: name one, such as {example}"));
         }
-        Err(format!("{key} is no setting of Roost, and no known key of Milvus"))
+        Err(format!("{key} is no setting of Roost, and no known key of Milvus; --milvus sets it for the nodes anyway"))
     }
 
     /// Returns the stored keys of Milvus that mean this one.

@@ -9,6 +9,7 @@ use roost_core::pb::milvus::{
 };
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema::{self, SchemaAction};
+use roost_core::state::worker::PatchChange;
 use roost_core::state::worker::{self, Feature};
 use roost_core::state::{self, AddStructField, CollectionChange, DropField, FieldLimits};
 
@@ -45,7 +46,7 @@ impl Catalog {
     ) -> Result<(), CallError> {
         let (call, request) = (&asked.call, &asked.message);
         let database = asked.database(&request.db_name);
-        let limits = self.metastore.config().limits.in_dialect(Dialect::Milvus3);
+        let limits = self.rules_in(Dialect::Milvus3)?;
         let checked = async {
             let row = self.find(call, database, &request.collection_name).await?;
             worker::check_open(self.metastore.local_view()?.as_ref(), Feature::AddStructField)?;
@@ -73,8 +74,12 @@ impl Catalog {
 
     /// Must run on the leader. Returns the limits and rules for declarations.
     pub(super) fn rules(&self) -> Result<Limits, CallError> {
-        let dialect = self.dialect()?;
-        Ok(self.metastore.config().limits.in_dialect(dialect))
+        self.rules_in(self.dialect()?)
+    }
+
+    fn rules_in(&self, dialect: Dialect) -> Result<Limits, CallError> {
+        let like_in_any_case = PatchChange::LikeInAnyCase.is_in_any_node(self.metastore.local_view()?.as_ref())?;
+        Ok(Limits { like_in_any_case, ..self.metastore.config().limits.in_dialect(dialect) })
     }
 
     /// During an upgrade, refuses features of Milvus 3.0 with the name of a node that is too old. The rules of 2.6

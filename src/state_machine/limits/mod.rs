@@ -59,6 +59,15 @@ pub struct Limits {
     pub min_password_bytes: usize,
     /// Maximum bytes of a password, at most 72 (proxy.maxPasswordLength).
     pub max_password_bytes: usize,
+    /// The characters of a role's name besides letters, digits and `_` (proxy.roleNameValidation.allowedChars).
+    pub role_name_chars: String,
+    /// The same for snapshots and the objects of grants (proxy.nameValidation.allowedChars).
+    pub name_chars: String,
+    /// Whether a new collection must have a partition key (proxy.mustUsePartitionKey).
+    pub require_partition_key: bool,
+    /// No setting: whether the nodes take `like` for a keyword in any case of letters.
+    #[serde(skip)]
+    pub like_in_any_case: bool,
     /// No setting: it follows the nodes. See [`Limits::in_dialect`].
     #[serde(skip)]
     pub dialect: Dialect,
@@ -113,6 +122,10 @@ impl Default for Limits {
             max_username_bytes: 32,
             min_password_bytes: 6,
             max_password_bytes: 72,
+            role_name_chars: "$".to_owned(),
+            name_chars: "$".to_owned(),
+            require_partition_key: false,
+            like_in_any_case: false,
             dialect: Dialect::Milvus2,
         }
     }

@@ -53,7 +53,12 @@ impl Component {
         self.node.awake().await;
         meant(&self.node, request.metadata())?;
         let shown = self.node.names.shown(&request.get_ref().pattern);
-        let configuations = shown.ok_or_else(|| Status::unimplemented("without --store-root, any store fits"))?;
+        let mut configuations = shown.ok_or_else(|| Status::unimplemented("without --store-root, any store fits"))?;
+        // Milvus masks the place of a remote store from this version on.
+        if roost_core::state::worker::parse_version(&self.node.version()) >= Some([3, 0, 3]) {
+            let of_store = configuations.iter_mut().filter(|pair| pair.key.starts_with("minio"));
+            of_store.for_each(|pair| "*****".clone_into(&mut pair.value));
+        }
         Ok(Response::new(ShowConfigurationsResponse { status: Some(ok_status()), configuations }))
     }
 

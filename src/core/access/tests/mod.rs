@@ -2,6 +2,7 @@
 
 mod calls;
 mod guard;
+mod names;
 mod policy;
 mod swept;
 

@@ -106,7 +106,7 @@ fn is_switch(key: &Key) -> bool {
     matches!(key.shipped, "true" | "false")
 }
 
-fn switch(value: &str) -> Option<bool> {
+pub(super) fn switch(value: &str) -> Option<bool> {
     match value {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),

@@ -13,7 +13,6 @@ const AUTO_INT8: &str = r#"{"M": 18, "efConstruction": 240, "index_type": "HNSW"
 const AUTO_BINARY: &str = r#"{"nlist": 1024, "index_type": "BIN_IVF_FLAT", "metric_type": "HAMMING"}"#;
 const AUTO_SPARSE: &str = r#"{"index_type": "SPARSE_INVERTED_INDEX", "metric_type": "IP"}"#;
 const AUTO_DEDUPLICATE: &str = r#"{"index_type": "MINHASH_LSH", "metric_type": "MHJACCARD"}"#;
-const AUTO_TOPK: &str = r#"{"nlist": 128, "index_type": "IVF_SQ8", "metric_type": "COSINE"}"#;
 const AUTO_SCALAR: &str = concat!(
     r#"{"int": "HYBRID", "varchar": "HYBRID", "bool": "BITMAP", "float": "HYBRID", "json": "INVERTED", "#,
     r#""geometry": "RTREE", "timestamptz": "STL_SORT"}"#
@@ -66,8 +65,6 @@ pub(super) const KEYS: &[Key] = &[
     Key::for_nodes("autoIndex.optimize", "true"),
     Key::for_nodes("autoIndex.resultLimitCheck", "true"),
     Key::for_nodes("autoIndex.type", ""),
-    Key::for_nodes("autoIndex.params.deduplicate.enable", "false"),
-    Key::for_nodes("autoIndex.params.largeTopK.build", AUTO_TOPK),
     Key::for_nodes("autoIndex.params.prepare", ""),
     Key::for_nodes("autoIndex.params.load", ""),
     Key::for_nodes("autoindex.params.search", ""),

@@ -13,6 +13,7 @@ mod milvus_3;
 mod nodes;
 mod nodes_common;
 mod nodes_wal;
+mod partly_read;
 mod protections;
 mod query;
 mod quota;
@@ -50,6 +51,7 @@ const TABLE: &[&[Key]] = &[
     nodes_common::KEYS,
     nodes_wal::KEYS,
     nodes::KEYS,
+    partly_read::KEYS,
     milvus_3::KEYS,
 ];
 

@@ -1,6 +1,7 @@
 //! The keys of Milvus' RootCoord, of users and grants, and of the limits that its proxy checks for the catalogue.
 
 use super::{Form, Key, Lookup, convert};
+use crate::config::milvus::WRITE_BEFORE_KEY;
 use crate::config::validate::LIMIT_MAX;
 use crate::limits::BCRYPT_BYTES_MAX;
 
@@ -36,8 +37,8 @@ pub(super) const KEYS: &[Key] = &[
     Key::unused("common.namespace.enabled", "false", "Roost rejects collections with namespaces"),
     Key::unused("common.cluster.name", "", "Milvus passes it to its catalogue, which ignores it"),
     Key::unused("common.enablePosixMode", "false", "Roost does not delete the cache folders of departed nodes"),
-    Key::for_nodes("common.ttMsgEnabled", "true"),
     Key::for_nodes("proxy.timeTickInterval", "200"),
+    Key::taken(WRITE_BEFORE_KEY, "auto", "milvus.write_before_materialization", Form::Computed(auto_switch)),
     // Limits
     Key::taken("quotaAndLimits.limits.maxCollectionNum", "65536", "limits.max_collections", LIMIT),
     Key::taken("quotaAndLimits.limits.maxCollectionNumPerDB", "65536", "limits.max_collections_per_database", LIMIT),
@@ -67,6 +68,9 @@ pub(super) const KEYS: &[Key] = &[
     Key::same("proxy.maxUsernameLength", "32", "limits.max_username_bytes"),
     Key::same("proxy.minPasswordLength", "6", "limits.min_password_bytes"),
     Key::taken("proxy.maxPasswordLength", "72", "limits.max_password_bytes", Form::Computed(longest_password)),
+    Key::same("proxy.roleNameValidation.allowedChars", "$", "limits.role_name_chars"),
+    Key::same("proxy.nameValidation.allowedChars", "$", "limits.name_chars"),
+    Key::taken("proxy.mustUsePartitionKey", "false", "limits.require_partition_key", Form::Computed(lenient_switch)),
     Key::unused("proxy.maxUserDescriptionLength", "1024", FIXED_DESCRIPTION),
     Key::unused("proxy.maxRoleDescriptionLength", "1024", FIXED_DESCRIPTION),
     // Users, roles and grants
@@ -170,6 +174,15 @@ fn expiration(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
     Ok(Some(ms.clamp(0, i64::MAX.into()).to_string()))
 }
 
+/// As in Milvus, any other word is false. Released versions start with such a value, so it is no error.
+fn lenient_switch(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+    Ok(Some(convert::switch(text).unwrap_or(false).to_string()))
+}
+
+fn auto_switch(text: &str, other: &Lookup<'_>) -> Result<Option<String>, String> {
+    lenient_switch(if text == "auto" { "true" } else { text }, other)
+}
+
 fn group(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
     match text.trim() {
         BUILT_IN => Ok(Some(list(Vec::new()))),
@@ -223,6 +236,16 @@ mod tests {
             ("proxy.maxFieldNum", "8", "/limits/max_vector_fields", json!(8)),
             ("proxy.maxPasswordLength", "256", "/limits/max_password_bytes", json!(72)),
             ("proxy.maxArrayCapacity", "0", "/limits/max_array_capacity", json!(4096)),
+            ("proxy.roleNameValidation.allowedChars", "$-", "/limits/role_name_chars", json!("$-")),
+            ("proxy.nameValidation.allowedChars", "-.", "/limits/name_chars", json!("-.")),
+            ("proxy.mustUsePartitionKey", "true", "/limits/require_partition_key", json!(true)),
+            ("proxy.mustUsePartitionKey", "yes", "/limits/require_partition_key", json!(false)),
+            (
+                "function.enableWriteBeforeMaterialization",
+                "false",
+                "/milvus/write_before_materialization",
+                json!(false),
+            ),
             ("common.entityExpiration", "60", "/compaction/default_ttl_ms", json!(60_000)),
             ("common.entityExpiration", "-5", "/compaction/default_ttl_ms", json!(0)),
         ] {

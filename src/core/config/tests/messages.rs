@@ -51,6 +51,35 @@ fn an_unknown_key_gets_a_hint() {
 }
 
 #[test]
+fn text_that_was_meant_for_another_program_is_kept_with_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, text: &str| {
+        std::fs::write(folder.path().join(name), text).unwrap();
+        folder.path().join(name).display().to_string()
+    };
+    let (password, key) = (file("root", &format!("\"{SECRET}\"\n")), file("key", "# of June\r\nthe-key\r\n"));
+    let yaml = "node: { id: 2, data_dir: ~/roost }\ncluster:\n  secret: ${CLUSTER_SECRET}\netcd: { root_path: eu }\n";
+    let variables = [
+        ("ROOST_SECURITY_DEFAULT_ROOT_PASSWORD_FILE", password.as_str()),
+        ("ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY_FILE", key.as_str()),
+    ];
+    let resolved = resolved(yaml, &variables, &[]).unwrap();
+    assert_eq!(resolved.config.cluster_secret(), "${CLUSTER_SECRET}");
+    assert_eq!(resolved.config.object_storage.secret_access_key.expose(), "the-key");
+    let said = warnings(&resolved);
+    let expected = [
+        "cluster.secret: looks like a variable",
+        "node.data_dir: begins with ~",
+        "security.default_root_password: has quotes",
+        "milvus.cluster_name: is not set, so it is `eu`",
+    ];
+    assert_says(&said, &expected);
+    assert!(resolved.warnings.len() == expected.len() && said.contains("line 3") && !said.contains(SECRET), "{said}");
+    assert_refused("backup:\n  schedule: */15 * * * *", &["line 4", "begins with * needs quotes"]);
+    assert_refused("raft:\n  heartbeat_ms: ${BEAT}", &["is not a time", "Roost expands none"]);
+}
+
+#[test]
 fn what_a_released_version_accepted_only_warns() {
     let variables = [
         ("ROOST_AUTHORIZATION_ENABLED", "true"),

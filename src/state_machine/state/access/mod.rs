@@ -116,6 +116,11 @@ impl<'a> AccessView<'a> {
         crate::state::worker::runs_3(self.read)
     }
 
+    /// Whether some node knows the privilege ImportBinlog.
+    pub fn has_import_binlog(&self) -> std::io::Result<bool> {
+        crate::state::worker::PatchChange::ImportBinlogPrivilege.is_in_any_node(self.read)
+    }
+
     pub fn user(&self, name: &str) -> io::Result<Option<store::User>> {
         USERS.get(self.read, &name.to_owned())
     }

@@ -8,6 +8,7 @@
 
 mod command;
 mod feature;
+mod patch;
 mod register;
 mod rows;
 mod session;
@@ -25,6 +26,7 @@ use crate::pb::store::{self, WorkerRole};
 pub use command::{WorkerCommand, WorkerReply};
 pub use feature::{Feature, MILVUS_3, check_open, first_uses, has_way_back_ended, is_3, knows_3, obstacle, runs_3};
 pub(super) use feature::{begin_use, record_use};
+pub use patch::{PatchChange, exact_version, tested_before};
 pub use register::{Capacity, RegisterWorker, counted, counter_key};
 pub(super) use rows::follow;
 pub use rows::{forget_all, skip_revisions};
