@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use roost::pb::common::{CompactionState, KeyValuePair, LoadState, SegmentLevel};
+use roost::pb::common::{CompactionState, KeyValuePair, LoadState};
+use roost::pb::data::SegmentLevel;
 use roost::pb::milvus::{
     AlterCollectionRequest, DescribeCollectionRequest, FlushAllRequest, GetCompactionStateRequest, GetLoadStateRequest,
     LoadCollectionRequest, ManualCompactionRequest, ReleasePartitionsRequest,
