@@ -1,6 +1,5 @@
 //! Opens the parts of a node's disk, and refuses one that is not whole.
 
-use std::io;
 use std::sync::Arc;
 
 use super::config::HostConfig;

@@ -46,7 +46,8 @@ enum WatchdogAction {
 impl Stalls {
     fn action(self) -> Option<WatchdogAction> {
         // A transfer may fail, and callers may connect again.
-        let is_due = |stall: Duration, max: Duration| !stall.is_zero() && stall.as_millis() % max.as_millis() == 0;
+        let is_due =
+            |stall: Duration, max: Duration| !stall.is_zero() && stall.as_millis().is_multiple_of(max.as_millis());
         if self.sync >= HANG_MAX {
             Some(WatchdogAction::Abort("a sync of the disk does not end"))
         } else if self.raft >= HANG_MAX {
