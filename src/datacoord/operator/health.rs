@@ -26,8 +26,8 @@ const FAILURES_READ: usize = 256;
 const TASKS_READ: usize = 1024;
 
 impl DataCoord {
-    /// Returns a finding for each collection whose tasks fail or are late, each failed index, and each import that is stuck
-    /// or was read from outside the allowed folders.
+    /// Returns a finding for each collection whose tasks fail or are late, each failed index, and each import that is
+    /// stuck or was read from outside the allowed folders.
     pub async fn failing_tasks(&self, call: &Call) -> Result<Vec<Finding>, CallError> {
         self.metastore.barrier(call).await?;
         let this = self.clone();
