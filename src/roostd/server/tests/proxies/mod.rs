@@ -4,6 +4,7 @@ mod loads;
 mod upgrade;
 
 use std::sync::atomic::AtomicBool;
+use tonic::transport::Server;
 
 use parking_lot::Mutex;
 use roost_core::cluster::replica::Replica;
