@@ -4,7 +4,6 @@ mod loads;
 mod upgrade;
 
 use std::sync::atomic::AtomicBool;
-use tonic::transport::Server;
 
 use parking_lot::Mutex;
 use roost_core::cluster::replica::Replica;
@@ -20,6 +19,7 @@ use roost_core::state::access::ROOT;
 use roost_core::testing::soon;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::Server;
 use tonic::{Response, Status};
 
 use super::etcd::kv;
