@@ -29,7 +29,9 @@ async fn terms(sim: &Sim) -> Vec<i64> {
 async fn start_streaming_nodes(cluster: &Cluster, ttl_s: u64) -> Sim {
     let at = cluster.at(1);
     let endpoints = [format!("--endpoint={}", at.internal), format!("--etcd-endpoint={}", at.client)];
-    let arguments = [["--register=etcd".into(), format!("--ttl={ttl_s}")], endpoints].concat();
+    // Nodes of 2.6 get no channel once Woodpecker has keys below the root path.
+    let flags = ["--register=etcd".into(), format!("--ttl={ttl_s}"), "--milvus-version=3.0.0".into()];
+    let arguments = [&flags[..], &endpoints].concat();
     let sim = Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(9).client, &arguments).unwrap();
     soon("all channels are open", async || (terms(&sim).await.len() == 16).then_some(())).await;
     sim
