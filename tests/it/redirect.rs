@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
-use prost_reflect::DescriptorPool;
-use roost::pb::FILE_DESCRIPTOR_SET;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
 use roost::pb::etcd::api::watch_request::RequestUnion;
 use roost::pb::etcd::api::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
 use roost::pb::rootcoord::AllocTimestampRequest;
+use roost::pb::{FILE_DESCRIPTOR_SET, common};
 use roost_sim::reactions::{CallOutcome, Reaction, reaction_to};
 use tonic::client::Grpc;
+use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
@@ -62,19 +63,44 @@ async fn serves_milvus(cluster: &Cluster, node: u64) {
         .await;
 }
 
-/// Calls every method of the coordinators with an empty request. Returns those after which Milvus would not reconnect.
+#[derive(prost::Message)]
+struct ReplyWithStatus {
+    #[prost(message, optional, tag = "1")]
+    status: Option<common::Status>,
+}
+
+async fn call_empty<Reply>(connection: Channel, method: &MethodDescriptor) -> Result<Reply, Status>
+where
+    Reply: prost::Message + Default + 'static,
+{
+    let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+    let mut grpc = Grpc::new(connection);
+    grpc.ready().await.unwrap();
+    within(grpc.unary(patient(()), path.parse().unwrap(), ProstCodec::<(), Reply>::default())).await
+}
+
+async fn reaction_to_method(connection: Channel, method: &MethodDescriptor) -> Reaction {
+    let answer = match method.output().get_field(1) {
+        _ if method.output().name() == "Status" => call_empty(connection, method).await.map(Some),
+        Some(first) if first.name() == "status" => {
+            call_empty(connection, method).await.map(|reply: ReplyWithStatus| reply.status)
+        }
+        _ => call_empty(connection, method).await.map(|()| None),
+    };
+    match answer {
+        Ok(status) => reaction_to(CallOutcome::Reply(status.as_ref())),
+        Err(status) => reaction_to(CallOutcome::GrpcError(&status)),
+    }
+}
+
+/// Calls every method of the coordinators, and returns those that Milvus would repeat at the same node.
 async fn methods_that_keep_milvus(address: &str) -> Vec<String> {
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
     let services = COORDINATORS.map(|name| pool.get_service_by_name(name).unwrap());
     let connection = channel(address);
     let calls = services.iter().flat_map(|service| service.methods()).map(async |method| {
-        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let mut grpc = Grpc::new(connection.clone());
-        grpc.ready().await.unwrap();
-        let answer = within(grpc.unary(patient(()), path.parse().unwrap(), ProstCodec::<(), ()>::default())).await;
-        let reconnects =
-            answer.is_err_and(|status| reaction_to(CallOutcome::GrpcError(&status)) == Reaction::Reconnect);
-        (!reconnects).then(|| method.name().to_owned())
+        let reaction = reaction_to_method(connection.clone(), &method).await;
+        matches!(reaction, Reaction::Repeat | Reaction::RepeatAfterDeadline).then(|| method.name().to_owned())
     });
     join_all(calls).await.into_iter().flatten().collect()
 }
@@ -139,17 +165,12 @@ async fn a_node_without_its_peers_ends_the_calls_of_both_clients_of_milvus() {
     let get = |serializable| from_go_client(RangeRequest { key: b"key".into(), serializable, ..Default::default() });
     assert_eq!(within(etcd.kv.range(get(false))).await.unwrap_err().code(), Code::Unavailable);
     within(etcd.kv.range(get(true))).await.unwrap();
-    let mut kept = methods_that_keep_milvus(&cluster.at(1).internal).await;
-    kept.retain(|method| !ANSWERED_ALONE.contains(&method.as_str()));
-    assert_eq!(kept, [""; 0]);
+    assert_eq!(methods_that_keep_milvus(&cluster.at(1).internal).await, [""; 0]);
 
     cluster.node(2).resume();
     serves_milvus(&cluster, 1).await;
     assert_eq!(soon("a read", async || etcd.get("key").await.ok()).await, None, "the refused put had no effect");
 }
-
-/// These need no quorum, at least for an empty request.
-const ANSWERED_ALONE: &[&str] = &["GetComponentStates", "CheckHealth"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits for the watchdog's half minute; scripts/test --long"]
