@@ -72,13 +72,18 @@ workers_log() {
 
 # worker_start ROLE: if it does not run.
 worker_start() {
-    local home port query_port node endpoints='' pid
+    local home port query_port node folder endpoints='' pid
     home=$(worker_home "$1") port=$(worker_port "$1")
     ! milvus_pid "$home" >/dev/null || return 0
     query_port=$port
     [[ $1 != streamingnode ]] || query_port=$((port + 2))
     for node in "${NODES[@]}"; do endpoints+=${endpoints:+,}127.0.0.1:$(node_port "$node" client); done
     mkdir -p "$home"
+    # With a local store, Milvus 2.6 keeps scalar and text indexes below its working directory.
+    for folder in index_files text_log; do
+        mkdir -p "$(nodes_storage)/$folder"
+        [[ -e $home/$folder ]] || ln -sfn "$(nodes_storage)/$folder" "$home/$folder"
+    done
     (
         cd "$home" || exit
         # Not an argument, which ps would show. Without users, Roost asks for no password and Milvus goes on.
