@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// A node that cannot confirm a read for this long is not ready. An election with default settings takes less.
 const HEALTH_CONFIRM_WAIT: Duration = Duration::from_secs(2);
+/// With slower elections it waits this many election timeouts: the lease, and a vote that may be split.
+const CONFIRM_ELECTIONS: u32 = 3;
 
 /// Metadata key of a health check from another node. The leader must not pass such a check on.
 const OWN_ONLY: &str = "roost-own-health";
@@ -86,7 +88,8 @@ impl Health {
     pub async fn probe(&self) {
         let is_detached = self.is_detached();
         self.detached.send_if_modified(|detached| std::mem::replace(detached, is_detached) != is_detached);
-        let deadline = Instant::now() + HEALTH_CONFIRM_WAIT;
+        let election = Duration::from_millis(self.config.get().raft.election_max_ms);
+        let deadline = Instant::now() + HEALTH_CONFIRM_WAIT.max(election * CONFIRM_ELECTIONS);
         let confirmed = self.replica.read_barrier(deadline).await.is_ok();
         self.unconfirmed.send_if_modified(|unconfirmed| std::mem::replace(unconfirmed, !confirmed) == confirmed);
         self.awaits_probe.store(false, Ordering::Release);
