@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use roost_raft::host::Withdrawal;
 use tokio::sync::watch;
 use tonic::Request;
@@ -22,8 +23,8 @@ use std::time::Duration;
 
 /// A node that cannot confirm a read for this long is not ready. An election with default settings takes less.
 const HEALTH_CONFIRM_WAIT: Duration = Duration::from_secs(2);
-/// With slower elections it waits this many election timeouts: the lease, and a vote that may be split.
-const CONFIRM_ELECTIONS: u32 = 3;
+/// A node counts as cut off only after this many election timeouts: the lease, and a vote that may be split.
+const CUT_OFF_ELECTIONS: u32 = 3;
 
 /// Metadata key of a health check from another node. The leader must not pass such a check on.
 const OWN_ONLY: &str = "roost-own-health";
@@ -38,6 +39,9 @@ pub struct Health {
     stopping: AtomicBool,
     /// Whether the last probe found no leader that confirms reads.
     unconfirmed: watch::Sender<bool>,
+    /// When the first probe began of those that have failed in a row.
+    failing_since: Mutex<Option<Instant>>,
+    cut_off: watch::Sender<bool>,
     /// No probe has ended yet, so the leader may be only the one that the disk remembers.
     awaits_probe: AtomicBool,
     /// What [`Health::is_detached`] said at the last probe.
@@ -54,11 +58,19 @@ impl Health {
         loads: Arc<NodeLoads>,
         security: &Security,
     ) -> Arc<Self> {
-        let (stopping, unconfirmed) = (AtomicBool::new(false), watch::Sender::new(false));
-        let lacks_root = AtomicBool::new(security.authorization_enabled);
-        let detached = watch::Sender::new(false);
-        let awaits_probe = AtomicBool::new(false);
-        Arc::new(Health { replica, peers, config, loads, stopping, unconfirmed, awaits_probe, detached, lacks_root })
+        Arc::new(Health {
+            replica,
+            peers,
+            config,
+            loads,
+            stopping: AtomicBool::new(false),
+            unconfirmed: watch::Sender::new(false),
+            failing_since: Mutex::default(),
+            cut_off: watch::Sender::new(false),
+            awaits_probe: AtomicBool::new(false),
+            detached: watch::Sender::new(false),
+            lacks_root: AtomicBool::new(security.authorization_enabled),
+        })
     }
 
     /// Makes this node not ready until [`Health::probe`] has ended once.
@@ -88,11 +100,29 @@ impl Health {
     pub async fn probe(&self) {
         let is_detached = self.is_detached();
         self.detached.send_if_modified(|detached| std::mem::replace(detached, is_detached) != is_detached);
-        let election = Duration::from_millis(self.config.get().raft.election_max_ms);
-        let deadline = Instant::now() + HEALTH_CONFIRM_WAIT.max(election * CONFIRM_ELECTIONS);
-        let confirmed = self.replica.read_barrier(deadline).await.is_ok();
+        let began = Instant::now();
+        let confirmed = self.replica.read_barrier(began + HEALTH_CONFIRM_WAIT).await.is_ok();
+        self.update_cut_off((!confirmed).then_some(began));
         self.unconfirmed.send_if_modified(|unconfirmed| std::mem::replace(unconfirmed, !confirmed) == confirmed);
         self.awaits_probe.store(false, Ordering::Release);
+    }
+
+    fn update_cut_off(&self, failed_probe: Option<Instant>) {
+        let mut since = self.failing_since.lock();
+        *since = failed_probe.map(|began| since.unwrap_or(began));
+        let grace = Duration::from_millis(self.config.get().raft.election_max_ms) * CUT_OFF_ELECTIONS;
+        // A node that is short of disk space confirms no read either, but it forwards calls to the leader.
+        let is_cut_off = since.is_some_and(|since| since.elapsed() >= grace) && !self.replica.is_paused();
+        self.cut_off.send_if_modified(|cut_off| std::mem::replace(cut_off, is_cut_off) != is_cut_off);
+    }
+
+    /// Whether callers should try another node, because this one has reached no quorum for longer than any election.
+    pub fn is_cut_off(&self) -> bool {
+        *self.cut_off.borrow()
+    }
+
+    pub fn until_cut_off(&self) -> impl Future<Output = ()> + Send + 'static {
+        until_set(self.cut_off.subscribe())
     }
 
     /// Whether there was no quorum for longer than an election takes.

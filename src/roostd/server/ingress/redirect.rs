@@ -41,9 +41,8 @@ pub(super) fn to_another_coordinator() -> Response<Body> {
 }
 
 impl Ingress {
-    /// A node that is short of disk space confirms no read either, but it forwards calls to the leader.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.health().is_some_and(|health| health.without_quorum()) && !self.replica.is_paused()
+        self.health().is_some_and(|health| health.is_cut_off())
     }
 
     /// For a call that has had no effect yet.
@@ -69,14 +68,6 @@ impl Ingress {
     }
 
     pub(super) fn until_cut_off(&self) -> BoxFuture<'static, ()> {
-        let Some(health) = self.clients.health.clone() else { return std::future::pending().boxed() };
-        let replica = self.replica.clone();
-        Box::pin(async move {
-            health.quorum_lost().await;
-            while replica.is_paused() {
-                tokio::time::sleep(QUORUM_WAIT).await;
-                health.quorum_lost().await;
-            }
-        })
+        self.health().map_or_else(|| std::future::pending().boxed(), |health| health.until_cut_off().boxed())
     }
 }
