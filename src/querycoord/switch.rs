@@ -58,7 +58,9 @@ impl QueryCoord {
         let board = &self.serving.board;
         let lagging = || {
             let distribution = board.target(collection).map(|_| board.of(collection))?;
-            distribution.delegators.iter().find(|one| one.shard.target < version).map(|one| one.node)
+            // One that was started with this target reports the version before it, and may never get to search.
+            let lags = |target: i64, is_serviceable: bool| target < version - i64::from(!is_serviceable);
+            distribution.delegators.iter().find(|one| lags(one.shard.target, one.shard.serviceable)).map(|one| one.node)
         };
         board.wait(until(call, None), || lagging().is_none()).await;
         Ok(lagging())

@@ -49,6 +49,18 @@ async fn partitions_come_and_go_while_a_replica_has_no_query_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_truncation_does_not_wait_for_a_replica_without_a_query_node() {
+    let mut bench = Bench::new().await;
+    bench.load_two_replicas().await;
+    until("both replicas search", || bench.is_loaded() && bench.answers() == [10, 10]).await;
+    bench.kill(3);
+    bench.forget(1001);
+    bench.flush(1002, 5);
+    bench.querycoord.wait_for_truncation(&call(Duration::from_secs(20)), bench.collection.id).await.unwrap();
+    assert_eq!(bench.answers(), [5]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_load_that_one_replica_searches_is_completed_without_the_other() {
     let mut bench = Bench::giving_up_after(TIMEOUT).await;
     bench.nodes.stalled.lock().insert(3);
