@@ -83,6 +83,9 @@ fn misplaced(key: &str, text: &str) -> Option<&'static str> {
         "object_storage.bucket" if text.contains(['/', ':']) => {
             Some("must be only the name of the bucket; a path in it belongs in object_storage.root_path")
         }
+        "object_storage.bucket" if !text.is_ascii() || text.ends_with('.') => {
+            Some("has a character that stores do not allow there in the name of a bucket")
+        }
         "object_storage.root_path" if text.contains("://") => {
             Some("is a URL, but Roost takes it as a path inside object_storage.bucket")
         }
@@ -115,6 +118,7 @@ mod tests {
             ("object_storage.bucket", "“vectors”", "curly quotes"),
             ("object_storage.bucket", "vectors\u{a0}", "white space"),
             ("object_storage.bucket", "s3://vectors/files", "only the name"),
+            ("object_storage.bucket", "vectors.", "do not allow"),
             ("object_storage.root_path", "s3://vectors/files", "is a URL"),
             ("security.super_users", "a,${ADMIN}", "a variable"),
         ] {

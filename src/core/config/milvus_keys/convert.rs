@@ -8,6 +8,8 @@ use serde_json::Value;
 use super::{Form, Key, Lookup};
 use crate::config::Config;
 
+/// Released versions start with any value of this switch, so a wrong one only gets a warning.
+pub(super) const LENIENT_SWITCH: &str = "proxy.mustUsePartitionKey";
 const NO_SWITCH: &str = "not true or false, so Milvus reads it as false";
 const NO_INTEGER: &str = "not a whole number; Milvus reads what it cannot parse as 0";
 pub(super) const NO_NUMBER: &str = "not a number without a unit, so Milvus reads it as 0";
@@ -32,7 +34,7 @@ pub(super) fn converted(
 ) -> Result<Option<String>, String> {
     let value = canonical(key, value);
     let text = match form {
-        _ if is_switch(key) && switch(value).is_none() => Err(NO_SWITCH),
+        _ if is_switch(key) && switch(value).is_none() && key.name != LENIENT_SWITCH => Err(NO_SWITCH),
         Form::Computed(compute) => return compute(value, other),
         _ if value.is_empty() && !default_of(setting).is_array() => Ok(String::new()),
         Form::Same => same(default_of(setting), value),

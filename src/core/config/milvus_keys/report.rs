@@ -121,7 +121,7 @@ fn doubt(key: &Key, entry: &Entry) -> Option<&'static str> {
             Some("Milvus reads it as no address, but Roost keeps its default")
         }
         Effect::ForNodes => convert::doubt(key, &entry.value),
-        Effect::Taken { form: Form::Computed(_), .. } if key.shipped == "false" => convert::doubt(key, &entry.value),
+        Effect::Taken { .. } if key.name == convert::LENIENT_SWITCH => convert::doubt(key, &entry.value),
         Effect::Taken { form: Form::Computed(_), .. } => None,
         Effect::Taken { .. } if entry.value.is_empty() && is_number => {
             Some("Milvus reads an empty number as 0, but Roost keeps its default")

@@ -174,7 +174,7 @@ fn expiration(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
     Ok(Some(ms.clamp(0, i64::MAX.into()).to_string()))
 }
 
-/// As in Milvus, any other word is false. Released versions start with such a value, so it is no error.
+/// As in Milvus, any other word is false.
 fn lenient_switch(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
     Ok(Some(convert::switch(text).unwrap_or(false).to_string()))
 }

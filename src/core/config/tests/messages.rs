@@ -60,6 +60,7 @@ fn text_that_was_meant_for_another_program_is_kept_with_a_warning() {
     let (password, key) = (file("root", &format!("\"{SECRET}\"\n")), file("key", "# of June\r\nthe-key\r\n"));
     let yaml = "node: { id: 2, data_dir: ~/roost }\ncluster:\n  secret: ${CLUSTER_SECRET}\netcd: { root_path: eu }\n";
     let variables = [
+        ("ROOST_LISTEN_CLIENT", "127.0.0.1:19540"),
         ("ROOST_SECURITY_DEFAULT_ROOT_PASSWORD_FILE", password.as_str()),
         ("ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY_FILE", key.as_str()),
     ];
