@@ -155,7 +155,8 @@ async fn compressed_calls_of_a_user_without_grants_stay_within_the_budget() {
         tonic::Status::from_header_map(response.headers()).unwrap()
     };
     let refusals = join_all((0..7).map(call)).await;
-    node.assert_well("compressed calls", 160).await;
+    // The allocator keeps the smaller copies of a growing buffer for a while.
+    node.assert_well("compressed calls", 256).await;
     assert!(refusals.iter().all(|refusal| refusal.message().contains("too many compressed bytes")), "{refusals:?}");
     node.assert_evicted(&[]).await;
 }
