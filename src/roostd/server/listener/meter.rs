@@ -141,9 +141,13 @@ pub(super) struct MeteredCall {
 }
 
 impl MeteredCall {
-    pub fn answer(self, response: Response<Body>) -> Response<MeteredReply> {
+    pub fn answer(self, mut response: Response<Body>) -> Response<MeteredReply> {
         let kind = response.headers().get(header::CONTENT_TYPE);
         let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        if is_grpc {
+            // A refusal sends a status in place of the message, which would contradict an announced length.
+            response.headers_mut().remove(header::CONTENT_LENGTH);
+        }
         response.map(|body| MeteredReply { body, call: self, is_grpc, has_begun: false })
     }
 }
@@ -196,7 +200,7 @@ impl HttpBody for MeteredReply {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        if self.is_grpc { SizeHint::default() } else { self.body.size_hint() }
     }
 }
 
