@@ -289,6 +289,8 @@ def test_a_backup_with_a_change_that_is_not_sent_yet(cluster: UnderRoost) -> Non
 
     restore(cluster, "backup", "restore")
     client = restart_milvus(cluster)
+    # Proxies see a partition only when its creation is acknowledged.
+    eventually("the creations are acknowledged", lambda: ctl(cluster, "broadcast", "list")["pending"] == 0)
     for key, name in enumerate(partitions, 102):
         client.insert(NAME, [table.row(key)], partition_name=name, **WAITING)
     assert_rows(client, set(range(104)))
