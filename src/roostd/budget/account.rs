@@ -25,6 +25,9 @@ pub struct Account {
     pub(super) address: Option<IpAddr>,
     pub(super) opened: Instant,
     connection: AtomicWaker,
+    /// The numbers of [`Activity`] of both kinds.
+    calls: AtomicUsize,
+    changes: AtomicUsize,
 }
 
 fn split(state: u64) -> (Group, isize) {
@@ -40,6 +43,8 @@ impl Budget {
             address: address.map(|address| address.to_canonical()),
             opened: Instant::now(),
             connection: AtomicWaker::new(),
+            calls: AtomicUsize::new(0),
+            changes: AtomicUsize::new(0),
         });
         self.accounts.lock().insert(Arc::as_ptr(&account).addr(), Arc::downgrade(&account));
         self.enter(group, 0, 1);
@@ -60,6 +65,14 @@ impl Account {
 
     pub(super) fn state(&self) -> (Group, isize) {
         split(self.state.load(Relaxed))
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.calls.load(Relaxed) == 0 && !self.has_change()
+    }
+
+    pub(super) fn has_change(&self) -> bool {
+        self.changes.load(Relaxed) > 0
     }
 
     /// Wakes the connection's task when the group changes.
@@ -118,6 +131,33 @@ impl Drop for Account {
     fn drop(&mut self) {
         self.budget.pool(self.group()).connections.fetch_sub(1, Relaxed);
         self.budget.accounts.lock().remove(&std::ptr::from_ref(self).addr());
+    }
+}
+
+/// Work on a connection, until this is dropped. It decides which connections are closed first.
+pub struct Activity {
+    account: Arc<Account>,
+    is_change: bool,
+}
+
+impl Activity {
+    /// An open call, or a piece of a reply that is not sent yet.
+    pub fn call(account: &Arc<Account>) -> Self {
+        account.calls.fetch_add(1, Relaxed);
+        Activity { account: account.clone(), is_change: false }
+    }
+
+    /// A change that a proxy may execute. If its connection ends, an SDK repeats it, and rows are doubled.
+    pub fn change(account: &Arc<Account>) -> Self {
+        account.changes.fetch_add(1, Relaxed);
+        Activity { account: account.clone(), is_change: true }
+    }
+}
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        let count = if self.is_change { &self.account.changes } else { &self.account.calls };
+        count.fetch_sub(1, Relaxed);
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
+use roost_core::error::Rejection;
 use roost_core::rpc::fields::FRAME_HEADER;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -25,6 +26,11 @@ pub struct BufferedBody {
 pub enum BodyError {
     NoRoom,
     Refused(Status),
+}
+
+/// Names the setting, because a request can be too large for a small node even when it is alone.
+pub fn no_room() -> Rejection {
+    Rejection::RateLimited { detail: "too many bytes in progress for this node's memory (node.memory_bytes)".into() }
 }
 
 /// Reads a complete request.

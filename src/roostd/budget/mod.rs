@@ -23,7 +23,7 @@ use roost_core::process::host_stats::Machine;
 use roost_core::process::series::Series;
 use roost_core::process::supervisor::open_files_limit;
 
-pub use account::{Account, Charge};
+pub use account::{Account, Activity, Charge};
 
 /// The least fits the largest request of Milvus' processes. More than the most would only serve abuse.
 const BYTES_MIN: u64 = 128 << 20;

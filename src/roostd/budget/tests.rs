@@ -13,14 +13,18 @@ fn budget() -> Arc<Budget> {
     Budget::new(32 * MIB, u64::MAX)
 }
 
-fn caller(budget: &Arc<Budget>, group: Group, host: u8, bytes: usize) -> (Arc<Account>, Charge) {
+type Caller = (Arc<Account>, Charge, Option<Activity>);
+
+/// It has an open call.
+fn caller(budget: &Arc<Budget>, group: Group, host: u8, bytes: usize) -> Caller {
     let account = budget.open(group, Some(IpAddr::from([10, 0, 0, host])));
     let charge = Charge::new(&account, bytes);
-    (account, charge)
+    let call = Activity::call(&account);
+    (account, charge, Some(call))
 }
 
-fn evicted(callers: &[(Arc<Account>, Charge)]) -> usize {
-    callers.iter().filter(|(account, _)| account.group() == Group::Evicted).count()
+fn evicted(callers: &[Caller]) -> usize {
+    callers.iter().filter(|(account, ..)| account.group() == Group::Evicted).count()
 }
 
 #[test]
@@ -35,7 +39,7 @@ fn the_size_follows_the_memory_that_the_caches_leave() {
 #[test]
 fn a_lone_caller_leaves_room_and_small_calls_always_pass() {
     let budget = budget();
-    let [(_, first), (_, second), (_, third)] = [(); 3].map(|()| caller(&budget, Group::Clients, 1, 0));
+    let [(_, first, _a), (_, second, _b), (_, third, _c)] = [(); 3].map(|()| caller(&budget, Group::Clients, 1, 0));
     assert!(!first.try_set(11 * MIB) && first.try_set(10 * MIB));
     assert!(!second.try_set(5 * MIB) && second.try_set(4 * MIB));
     second.set(6 * MIB - 1000);
@@ -54,10 +58,34 @@ fn the_heaviest_address_loses_its_connections() {
 }
 
 #[test]
+fn a_change_is_cut_off_last_and_never_for_a_request() {
+    let budget = budget();
+    let inserting = [caller(&budget, Group::Clients, 1, 10 * MIB)];
+    let _change = Activity::change(&inserting[0].0);
+    let other = [caller(&budget, Group::Clients, 2, 0)];
+    assert!(!other[0].1.try_set(5 * MIB));
+    other[0].1.set(7 * MIB);
+    assert_eq!((evicted(&inserting), evicted(&other)), (0, 1));
+    inserting[0].1.set(17 * MIB);
+    assert_eq!(evicted(&inserting), 1);
+}
+
+#[test]
+fn idle_connections_give_up_their_buffers_first() {
+    let budget = budget();
+    let mut idle: Vec<_> = (0..50).map(|_| caller(&budget, Group::Clients, 1, 300 << 10)).collect();
+    idle.iter_mut().for_each(|(_, _, call)| *call = None);
+    let active = [caller(&budget, Group::Clients, 1, 0)];
+    assert!(active[0].1.try_set(4 * MIB));
+    active[0].1.set(12 * MIB);
+    assert!(evicted(&active) == 0 && evicted(&idle) < 50);
+}
+
+#[test]
 fn milvus_takes_the_common_part_back_but_not_that_of_the_clients() {
     let budget = budget();
     let clients: Vec<_> = (0..16).map(|host| caller(&budget, Group::Clients, host, MIB)).collect();
-    let (milvus, charge) = caller(&budget, Group::Milvus, 99, 0);
+    let (milvus, charge, _call) = caller(&budget, Group::Milvus, 99, 0);
     assert!(charge.try_set(5 * MIB) && evicted(&clients) == 0);
     assert!(!charge.try_set(15 * MIB) && evicted(&clients) == 0, "no use in closing them");
     assert!(charge.try_set(8 * MIB) && evicted(&clients) == 4);
@@ -88,8 +116,8 @@ proptest! {
                 2 => callers[place].1.set(bytes),
                 _ => _ = callers[place].1.try_set(bytes),
             }
-            let open = callers.iter().filter(|(account, _)| account.group() != Group::Evicted);
-            prop_assert!(open.map(|(_, charge)| charge.bytes()).sum::<usize>() <= 32 * MIB);
+            let open = callers.iter().filter(|(account, ..)| account.group() != Group::Evicted);
+            prop_assert!(open.map(|(_, charge, _)| charge.bytes()).sum::<usize>() <= 32 * MIB);
             prop_assert!(Group::ALL.iter().all(|group| budget.free(*group) >= 0));
         }
         drop(callers);

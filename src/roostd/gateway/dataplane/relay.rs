@@ -21,7 +21,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 
 use super::proxies::{Answers, Busy, Proxies};
-use crate::budget::{Account, Charge};
+use crate::budget::body::no_room;
+use crate::budget::{Account, Activity, Charge};
 use crate::limits;
 
 /// How long a proxy may take to connect, or to answer a probe, before another proxy is tried.
@@ -132,8 +133,9 @@ impl DataPlane {
         let account = Account::of(&parts.extensions);
         let sending = Charge::new(account, 0);
         if !whole && !sending.try_set(STREAMED_BYTES) {
-            return Err(Rejection::RateLimited { detail: "too many bytes in progress on this node".into() });
+            return Err(no_room());
         }
+        let change = (!repeatable).then(|| Activity::change(account));
         let headers = passed_on(protocol, &parts.headers);
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let (mut tried, mut failed) = (Vec::new(), None);
@@ -149,7 +151,9 @@ impl DataPlane {
                 (parts.method.clone(), uri, headers.clone());
             let (unsent, why) = tokio::select! {
                 answer = client.request(request) => match answer {
-                    Ok(response) => return Ok(answered(response, protocol, Charge::new(account, 0), (busy, place))),
+                    Ok(response) => {
+                        return Ok(answered(response, protocol, Charge::new(account, 0), (busy, place, change)));
+                    }
                     Err(error) => (error.is_connect(), causes(&error)),
                 },
                 () = busy.0.hung() => (false, "it does not answer any more".to_owned()),
@@ -258,7 +262,7 @@ fn answered<B>(
     response: Response<B>,
     protocol: Protocol,
     ahead: Charge,
-    place: (Busy, OwnedSemaphorePermit),
+    place: (Busy, OwnedSemaphorePermit, Option<Activity>),
 ) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,

@@ -116,7 +116,7 @@ impl Messages {
 }
 
 fn grow(charge: &Charge, bytes: usize) -> Result<(), Status> {
-    let crowded = || Status::resource_exhausted("too many compressed bytes in progress on this node");
+    let crowded = || Status::resource_exhausted("too many compressed bytes in progress (node.memory_bytes)");
     charge.try_set(charge.bytes() + bytes).then_some(()).ok_or_else(crowded)
 }
 

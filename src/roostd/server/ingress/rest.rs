@@ -17,7 +17,7 @@ use tonic::body::Body;
 use super::audit;
 use super::dispatch::Ingress;
 use super::proxied::{REPLAYED_BYTES_MAX, in_time};
-use crate::budget::body::{BodyError, begin};
+use crate::budget::body::{BodyError, begin, no_room};
 use crate::budget::{Account, Group};
 use crate::gateway::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, Protocol};
 use crate::monitor::calls::Record;
@@ -104,7 +104,7 @@ async fn pass(plane: &DataPlane, request: Request<Body>, for_users: bool, call: 
     let (kept, rest) = match in_time(begin(|read| read.len() > REPLAYED_BYTES_MAX, body, account)).await {
         Ok(read) => read,
         Err(BodyError::NoRoom) => {
-            return refused(&Rejection::RateLimited { detail: "too many bytes in progress on this node".into() });
+            return refused(&no_room());
         }
         Err(BodyError::Refused(status)) => {
             return refused(&Rejection::Unavailable { detail: status.message().to_owned() });

@@ -29,7 +29,7 @@ use super::forward::Leader;
 use super::methods::{Method, Route};
 use super::redirect::{is_coordinator_call, to_another_coordinator};
 use crate::budget::Account;
-use crate::budget::body::{BodyError, keep};
+use crate::budget::body::{BodyError, keep, no_room};
 
 /// Checks and executes the call. Returns an error if there is no answer in time.
 pub(super) async fn serve(
@@ -296,9 +296,7 @@ async fn fitting(listing: Response<Body>, account: &Account) -> Result<Response<
 
 pub(super) fn refuse_unread(method: &Method, unread: BodyError) -> Response<Body> {
     match unread {
-        BodyError::NoRoom => {
-            method.refuse(&Rejection::RateLimited { detail: "too many bytes in progress on this node".into() })
-        }
+        BodyError::NoRoom => method.refuse(&no_room()),
         BodyError::Refused(status) => status.into_http(),
     }
 }

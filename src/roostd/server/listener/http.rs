@@ -36,7 +36,9 @@ const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 fn builder(port: Port, placement: Placement) -> Builder<Placement> {
     let mut builder = Builder::new(placement.clone());
     // Without `writev`, hyper would copy a reply, and its charge would end before it is sent.
-    builder.http1().timer(placement.clone()).max_buf_size(HTTP1_BUFFER_BYTES).writev(true);
+    builder.http1().max_buf_size(HTTP1_BUFFER_BYTES).writev(true);
+    // It would also close idle connections, which load balancers expect to stay.
+    builder.http1().header_read_timeout(None);
     let (interval, timeout) = match port {
         Port::Peer => (limits::PEER_KEEPALIVE_INTERVAL, limits::PEER_KEEPALIVE_TIMEOUT),
         _ => (limits::KEEPALIVE_INTERVAL, limits::KEEPALIVE_TIMEOUT),

@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::http::{STREAMS_MAX, WINDOW_BYTES};
-use crate::budget::{Account, Charge};
+use crate::budget::{Account, Activity, Charge};
 
 /// The task of a connection.
 const TASK_BYTES: usize = 8 << 10;
@@ -98,7 +98,7 @@ impl Meter {
         request.extensions_mut().insert(self.account.clone());
         self.bodies.fetch_add(1, Relaxed);
         let request = request.map(|body| Body::new(MeteredRequest { body, meter: self.clone() }));
-        (request, MeteredCall { meter: self.clone(), _charge: charge })
+        (request, MeteredCall { meter: self.clone(), _charge: charge, _activity: Activity::call(&self.account) })
     }
 }
 
@@ -138,6 +138,7 @@ impl Drop for MeteredRequest {
 pub(super) struct MeteredCall {
     meter: Arc<Meter>,
     _charge: Charge,
+    _activity: Activity,
 }
 
 impl MeteredCall {
@@ -176,7 +177,7 @@ impl MeteredReply {
             return if self.is_grpc { Ok(Frame::trailers(trailers)) } else { Err(refusal) };
         }
         let charge = Charge::new(account, bytes.len() + if is_first { CALL_BYTES } else { ENTRY_BYTES });
-        Ok(Frame::data(ChargedBytes { bytes, _charge: charge }))
+        Ok(Frame::data(ChargedBytes { bytes, _charge: charge, _activity: Activity::call(account) }))
     }
 }
 
@@ -208,6 +209,7 @@ impl HttpBody for MeteredReply {
 pub(super) struct ChargedBytes {
     bytes: Bytes,
     _charge: Charge,
+    _activity: Activity,
 }
 
 impl Buf for ChargedBytes {
