@@ -33,7 +33,7 @@ use tower::ServiceExt;
 
 use super::*;
 use crate::budget::body::{BodyError, keep};
-use crate::budget::{Account, Budget, Charge, Group};
+use crate::budget::{Account, Activity, Budget, Charge, Group};
 use crate::limits;
 
 const MIB: usize = 1 << 20;
@@ -68,6 +68,8 @@ async fn call_as(
 ) -> Response<Body> {
     let layer = IngressLayer { ingress: ingress.clone(), side: Side::Client };
     let request = Request::builder().version(http::Version::HTTP_2).uri(path).header("grpc-timeout", "400m");
+    // As at a listener. An idle caller would be closed for its own charges.
+    let _open = Activity::call(caller);
     let request = request.extension(caller.clone()).body(body).unwrap();
     layer.around(inner).oneshot(request).await.unwrap()
 }
