@@ -86,9 +86,9 @@ impl<'s> Planner<'s> {
                 }
                 continue;
             }
+            self.lagging.push((lane, *delegator, is_complete));
             if shard.serviceable {
                 self.plan.lags = true;
-                self.lagging.push((lane, *delegator, is_complete));
                 self.plan.lagging_workers.extend(shard.routes.values());
             }
             if (is_complete || mutation::active("sync-before-load")) && self.may_switch && !shard.catching_up {

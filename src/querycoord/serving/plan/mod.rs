@@ -194,7 +194,7 @@ struct Planner<'s> {
     answering: BTreeSet<(usize, i64)>,
     /// The replicas that lack nodes for a part of the target.
     stuck: BTreeSet<i64>,
-    /// The delegators that answer from an older target, and whether they have the routes for this one.
+    /// The delegators that do not search the target, and whether they have the routes for this one.
     lagging: Vec<(ReplicaShard<'s>, &'s Delegator, bool)>,
     /// The required steps for data that was not searchable before.
     wanted: usize,

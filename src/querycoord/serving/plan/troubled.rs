@@ -38,7 +38,11 @@ impl Planner<'_> {
     pub(super) fn stop_lagging(&mut self) {
         let scene = self.scene;
         for (ReplicaShard { nodes, name, .. }, delegator, has_routes) in std::mem::take(&mut self.lagging) {
-            let is_awaited = self.plan.is_loading || delegator.shard.target < scene.awaited_version;
+            let is_awaited = match delegator.shard.serviceable {
+                true => self.plan.is_loading || delegator.shard.target < scene.awaited_version,
+                // It may answer again. A successor reports the version before its target, and stays.
+                false => delegator.shard.target < scene.awaited_version - 1,
+            };
             let is_unable = scene.failing.contains(&delegator.node) || (!has_routes && self.is_troubled(nodes));
             if is_awaited && is_unable && self.is_served_without(nodes.replica, name) {
                 let stop = Order::Unwatch { channel: name.to_owned(), node: delegator.node };
@@ -49,7 +53,7 @@ impl Planner<'_> {
     }
 
     /// Keeps proxies from the delegators whose target is older than this version, which has added partitions. Those
-    /// that are silent or do not answer searches cannot be stopped in time, and may return with the old ones.
+    /// that are silent or do not answer searches may not be stopped in time, and return with the old ones.
     pub(super) fn withhold_outdated(&mut self, version: i64) {
         let distribution = self.scene.distribution;
         let is_outdated = |name: &str, node: i64| {
