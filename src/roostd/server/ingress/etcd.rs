@@ -123,13 +123,16 @@ pub(super) async fn serve(
     kind: EtcdCall,
 ) -> Response<Body> {
     let is_movable = is_movable_etcd_call(&request) && leader_required(ingress, request.headers()).is_none();
+    let is_read = request.uri().path() == RANGE;
     // A serializable read needs no quorum, and only the service sees whether this is one.
-    let is_doubtful_read = is_movable && request.uri().path() == RANGE && ingress.is_cut_off();
+    let is_doubtful_read = is_movable && is_read && ingress.is_cut_off();
     if is_movable && !is_doubtful_read && ingress.stays_cut_off().await {
         return NO_CONNECTION.status().into_http();
     }
     let answer = serve_here(ingress, inner, request, method, kind, is_doubtful_read.then_some(QUORUM_WAIT));
-    if !is_movable || is_doubtful_read {
+    // The client would not repeat a write that has begun, and a long one may itself keep reads waiting.
+    let is_write = !is_read && kind != EtcdCall::Stream;
+    if !is_movable || is_doubtful_read || is_write {
         return answer.await;
     }
     match ingress.unless_cut_off(answer).await {
