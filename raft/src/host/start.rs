@@ -162,6 +162,15 @@ impl<M: Machine> Host<M> {
 
     /// Stops Raft and syncs the log. Transfer leadership first, so that clients do not notice the stop.
     pub async fn stop(&self) {
+        self.stop_raft().await;
+        let runtime = self.runtime.lock().take();
+        if let Some(runtime) = runtime {
+            end(runtime).await;
+        }
+    }
+
+    /// Does the same, but keeps the runtime, whose timers the tasks of other runtimes may still use.
+    pub async fn stop_raft(&self) {
         let core = self.core.clone();
         core.stopping.store(true, Ordering::Relaxed);
         let stopping = self.handle.spawn(async move {
@@ -172,10 +181,6 @@ impl<M: Machine> Host<M> {
             }
         });
         let _ = tokio::time::timeout(STOP_TIMEOUT, stopping).await;
-        let runtime = self.runtime.lock().take();
-        if let Some(runtime) = runtime {
-            end(runtime).await;
-        }
     }
 }
 

@@ -188,9 +188,8 @@ pub async fn run(
         let _ = tokio::time::timeout(TRANSFER_WAIT, replica.hand_over()).await;
         stop_calls.fire("shutdown");
         tokio::join!(drain("client", client), drain("internal", internal));
+        replica.close().await;
     }
-    // A failed node waits for no call: its heartbeats would keep the others from electing a leader.
-    replica.close().await;
     // Peers keep their connections open forever, so waiting for them is useless.
     stop_calls.fire("stopped");
     stop_peers.fire("stopped");

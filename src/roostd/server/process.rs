@@ -253,7 +253,10 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let configured = fixed.chain(&config.cluster.join).map(ToString::to_string).collect();
     background.spawn(moved::tell_cluster(operated, node.services.peers.clone(), address, configured));
     let outcome = super::run(node, listeners, raft_services(&host), host.runtime(), &shutdown).await;
-    outcome.map_err(|error| Error::of_running(&host, error))
+    let Err(error) = outcome else { return Ok(()) };
+    // A failed node waits for no call: its heartbeats would keep the others from electing a leader.
+    host.stop_raft().await;
+    Err(Error::of_running(&host, error))
 }
 
 /// Returns the lock of the directory, and the boot id.
