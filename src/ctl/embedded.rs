@@ -72,7 +72,7 @@ const VERBS: &[(&str, &[&str], Duration)] = &[
     ("node list", &["stale"], READ),
     ("node recoveries", &[], READ),
     ("operator list", &[], READ),
-    ("problems", &[], READ),
+    ("problems", &["cached"], READ),
     ("quota describe", &[], READ),
     ("replica list", &["db"], READ),
     ("segment explain", &[], READ),
