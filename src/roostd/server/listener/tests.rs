@@ -61,7 +61,7 @@ async fn only_a_peer_reaches_the_thread_of_raft() {
     tokio::spawn(listener.for_raft(raft.handle(), appends).serve(service, std::future::pending()));
     let mut threads = Vec::new();
     for secret in ["wrong", "word"] {
-        let response = call(address, (SECRET.as_ref(), &secret_proof(secret))).await;
+        let response = call(address, (SECRET, &secret_proof(secret))).await;
         threads.push(Status::from_header_map(response.headers()).unwrap().message().to_owned());
     }
     let mut greeter = TcpStream::connect(address).await.unwrap();
