@@ -16,7 +16,8 @@ from pymilvus import MilvusClient
 from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc
 
 RELEASED = Path(__file__).resolve().parents[1] / "released"
-MADE_IN = ("/tmp/rel", "/var/lib/roost", "/var/tmp/roost")  # where the recorded nodes had their files
+# Patterns of the folders in which the recorded nodes had their files.
+MADE_IN = ("/tmp/rel", "/var/lib/roost", "/var/tmp/roost", r"/tmp/tmp\.\w+/home")
 LISTS = ("alias", "collection", "db", "quota", "role", "user")
 
 
