@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -23,6 +24,7 @@ NODES = (1, 2, 3)
 RELEASED_OFFSET = 5000
 # A backup would add files to the store, and keep those whose deletion a test awaits.
 NO_BACKUPS = {"ROOST_BACKUP_URL": "", "ROOST_BACKUP_SCHEDULE": "", "ROOST_BACKUP_EXTERNAL": "true"}
+SLOW_SYNCS = re.compile(r"node \d (syncs its log [^;]*; |waits for a processor )[^;]*(; )?")
 
 
 class LocalCluster:
@@ -126,6 +128,13 @@ class LocalCluster:
                 return
             assert time.monotonic() < deadline, told
             time.sleep(0.1)
+
+    def health_findings(self) -> list[str]:
+        """Returns what `roostctl health` finds, except slow syncs: only the machine and its load decide those."""
+        checks = json.loads(self.command("ctl", "-o", "json", "health", check=False))["checks"]
+        assert {"members", "nodes", "querycoord"} <= {check["name"] for check in checks}
+        messages = [check["message"] for check in checks if check["state"] != "Healthy"]
+        return [message for message in messages if SLOW_SYNCS.sub("", message)]
 
     def logs(self) -> str:
         return self.command("logs")

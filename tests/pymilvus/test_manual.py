@@ -10,7 +10,6 @@ from local_cluster import CALL_SECONDS, CHECKOUT, LocalCluster
 from pymilvus import MilvusClient
 
 DIMENSION = 768
-SLOW_SYNCS = re.compile(r"node \d syncs its log [^;]*; [^;]*(; )?")
 
 
 def run(cluster, *command, **variables):
@@ -42,11 +41,7 @@ def started(tmp_path_factory):
 
 def test_the_quick_start_replaces_the_leader_and_leaves_a_healthy_cluster(started):
     assert json.loads(started.command("ctl", "-o", "json", "leader", "show"))["term"] > 1
-    checks = json.loads(started.command("ctl", "-o", "json", "health", check=False))["checks"]
-    assert {"members", "nodes", "querycoord"} <= {check["name"] for check in checks}
-    # Only the machine decides how fast its disk is.
-    findings = [SLOW_SYNCS.sub("", check["message"]) for check in checks if check["state"] != "Healthy"]
-    assert not any(findings), checks
+    assert started.health_findings() == []
     assert json.loads(started.command("ctl", "-o", "json", "backup", "list"))["backups"]
 
 

@@ -4,7 +4,6 @@
 walk does not: the same rows through each node, and refusals.
 """
 
-import json
 import time
 import uuid
 
@@ -219,7 +218,7 @@ def test_a_client_goes_on_inserting_after_a_field_is_added(served):
 
 
 def test_a_sound_cluster_is_healthy(served, books):
-    wait_for(lambda: json.loads(served.command("ctl", "-o", "json", "health", check=False))["state"] == "Healthy")
+    wait_for(lambda: not served.health_findings(), served.health_findings)
 
 
 def test_a_database_that_denies_writes_gets_none(served):

@@ -7,7 +7,6 @@
 //! After each sync, the thread records in `synced.mark` how far the log is durable. Point-in-time recovery silently
 //! cuts a damaged log. With the mark, the node refuses to start instead.
 
-use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -25,6 +24,7 @@ use tokio::time::Instant;
 
 use super::damage::is_unreadable;
 use super::engine::Engine;
+use super::sync_latency::SyncLatency;
 use crate::failpoint;
 use crate::mutation;
 use crate::types::TypeConfig;
@@ -32,8 +32,6 @@ use crate::types::TypeConfig;
 /// Jobs that may wait for one sync. If there are more, the writer waits, which is the intended back-pressure.
 /// The whole queue is allocated at once.
 const QUEUE_MAX: usize = 8192;
-/// The number of syncs that the reported p99 covers.
-const LATENCY_WINDOW: usize = 1024;
 /// A sync that takes this long counts as the p99 while it lasts, because it may never end.
 pub const SYNC_STALL: Duration = Duration::from_secs(1);
 
@@ -73,7 +71,7 @@ pub enum Syncing {
 pub struct Wal {
     thread: Arc<SyncThread>,
     mark: Arc<Mutex<MarkFile>>,
-    latency: Arc<Mutex<VecDeque<Duration>>>,
+    latency: Arc<Mutex<SyncLatency>>,
     /// The durations of all syncs.
     pub(crate) seconds: Histogram,
     pub(crate) sync_start: SyncStart,
@@ -124,7 +122,7 @@ impl Wal {
         let mark_was_missing = MarkFile::open(mark_path)?.sequence == 0;
         create_mark(mark_path)?;
         let mark = Arc::new(Mutex::new(MarkFile::open(mark_path)?));
-        let latency = Arc::new(Mutex::new(VecDeque::with_capacity(LATENCY_WINDOW)));
+        let latency = Arc::new(Mutex::new(SyncLatency::default()));
         let seconds = Histogram::new(exponential_buckets(125e-6, 2.0, 17));
         let syncer = Syncer { engine, mark: mark.clone(), latency: latency.clone(), seconds: seconds.clone() };
         let sync_start = SyncStart::default();
@@ -192,9 +190,9 @@ impl Wal {
         if let Some(stalled) = in_flight.filter(|so_far| *so_far >= SYNC_STALL) {
             return stalled;
         }
-        let mut recent: Vec<Duration> = self.latency.lock().iter().copied().collect();
-        recent.sort_unstable();
-        recent.get(recent.len().saturating_mul(99) / 100).or(recent.last()).copied().unwrap_or_default()
+        // The sync thread must not wait for the calculation.
+        let latency = self.latency.lock().clone();
+        latency.p99(Instant::now())
     }
 
     fn queue(&self, job: Job) -> io::Result<()> {
@@ -217,7 +215,7 @@ fn stopped() -> io::Error {
 struct Syncer {
     engine: Arc<dyn Engine>,
     mark: Arc<Mutex<MarkFile>>,
-    latency: Arc<Mutex<VecDeque<Duration>>>,
+    latency: Arc<Mutex<SyncLatency>>,
     seconds: Histogram,
 }
 
@@ -256,12 +254,7 @@ impl Syncer {
         failpoint::point("wal.after_sync");
         let took = began.elapsed();
         self.seconds.observe(took.as_secs_f64());
-        let mut recent = self.latency.lock();
-        if recent.len() == LATENCY_WINDOW {
-            recent.pop_front();
-        }
-        recent.push_back(took);
-        drop(recent);
+        self.latency.lock().record(began, took);
         for job in jobs.drain(..) {
             match job {
                 Job::Append { done, .. } => done.io_completed(Ok(())),

@@ -65,7 +65,7 @@ impl Life {
         }
     }
 
-    /// Health judges the latest syncs, so an idle cluster stays degraded after a slow one on the tests' shared disk.
+    /// Health judges the latest syncs, so quick ones shorten the wait after a slow one on the tests' shared disk.
     async fn sync_more(&self) {
         let client = EtcdClient::new(&self.cluster.at(1).client);
         for _ in 0..100 {
