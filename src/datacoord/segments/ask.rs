@@ -10,6 +10,7 @@ use roost_core::pb::data::{
     GetSegmentStatesRequest, GetSegmentStatesResponse, GetSegmentsByStatesRequest, GetSegmentsByStatesResponse,
     SegmentStateInfo,
 };
+use roost_core::pb::store::WorkerRole;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 
@@ -22,13 +23,14 @@ fn ok() -> Option<common::Status> {
 }
 
 impl DataCoord {
-    /// Returns all requested segments or an error. A streaming node that recovers must not mistake a part for all of
-    /// them.
+    /// Returns all requested segments or an error. A streaming node repeats its list for ever, so it is not refused for
+    /// the segments that garbage collection has removed since it got that list.
     pub(crate) async fn get_segment_info(
         &self,
         asked: &CallContext<GetSegmentInfoRequest>,
     ) -> Result<GetSegmentInfoResponse, CallError> {
         let (ids, with_dropped) = (asked.message.segment_i_ds.clone(), asked.message.include_un_healthy);
+        let caller = asked.message.base.as_ref().map_or(0, |base| base.source_id);
         let root = self.storage.root().to_owned();
         let read = move |view: &View<'_>| {
             let mut infos = infos(view, &ids)?;
@@ -38,7 +40,9 @@ impl DataCoord {
             let is_shown = |info: &data::SegmentInfo| with_dropped || info.state() != SegmentState::Dropped;
             let shown: BTreeMap<i64, ()> =
                 infos.iter().filter(|info| is_shown(info)).map(|info| (info.id, ())).collect();
-            if let Some(missing) = ids.iter().find(|id| !shown.contains_key(id)) {
+            if let Some(missing) = ids.iter().find(|id| !shown.contains_key(id))
+                && !(with_dropped && view.worker_as(caller, WorkerRole::StreamingNode)?.is_some())
+            {
                 return Err(Rejection::SegmentNotFound { segment: *missing }.into());
             }
             let mut channel_checkpoint = BTreeMap::new();

@@ -1,15 +1,15 @@
 //! The part of a streaming node that reads its own log and saves what is in it: segments to the object store, their
-//! records, its progress and the dropped channels to the coordinator. It reacts to answers as Milvus' does: 500 and 600
-//! to a save mean that it is done, 503 to a channel's recovery that the channel is gone.
+//! records, its progress and the dropped channels to the coordinator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval};
 use tonic::Status;
 
 use super::channels::Open;
-use super::coordinator::{Said, ask, said};
+use super::coordinator::ask;
+use super::flusher_calls::call_datacoord;
 use super::message;
 use super::node::Node;
 use super::replay::report_drop;
@@ -35,9 +35,6 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 const QUICK_VCHANNELS_MAX: usize = 100;
 const MILVUS_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Milvus' codes that a streaming node knows.
-const COLLECTION_NOT_FOUND: i32 = 100;
-const CHANNEL_NOT_AVAILABLE: i32 = 503;
 /// Records that are taken in between two looks at the clock.
 const TURN: usize = 64;
 /// How many records the checkpoint of an idle channel stays behind. A real one follows the time ticks. Without that,
@@ -117,18 +114,9 @@ impl Flusher {
 
     /// Where a channel goes on, and what it had; nothing if it is gone.
     async fn recover(&self, vchannel: &str, collection_id: i64) -> Result<Option<Channel>, Status> {
-        let coordinator = &self.node.world.coordinator;
-        let since = Instant::now();
-        let info = loop {
-            let request = GetChannelRecoveryInfoRequest { base: None, vchannel: vchannel.to_owned() };
-            let answer = ask!(coordinator, DataCoordClient, get_channel_recovery_info, request).await?;
-            match said(answer.status.as_ref()) {
-                Said::Yes => break answer.info.unwrap_or_default(),
-                Said::No(CHANNEL_NOT_AVAILABLE) => return Ok(None),
-                Said::No(COLLECTION_NOT_FOUND) if since.elapsed() > limits::DRAIN_WAIT => return Ok(None),
-                Said::No(_) | Said::NotNow => tokio::time::sleep(limits::RETRY_MIN).await,
-            }
-        };
+        let request = GetChannelRecoveryInfoRequest { base: None, vchannel: vchannel.to_owned() };
+        let reply = call_datacoord!(&self.node, GetChannelRecoveryInfo, get_channel_recovery_info, request).await?;
+        let Some(info) = reply.and_then(|reply| reply.info) else { return Ok(None) };
         let Some(from) = info.seek_position.filter(|position| position.timestamp < u64::MAX) else { return Ok(None) };
         if message::offset_of(&from).is_none() {
             self.node.dies(&format!("{vchannel} is to go on from an id that is none: {:?}", from.msg_id));
@@ -149,16 +137,12 @@ impl Flusher {
     }
 
     async fn segments(&self, ids: Vec<i64>) -> Result<Vec<SegmentInfo>, Status> {
-        while !ids.is_empty() {
-            let request =
-                GetSegmentInfoRequest { base: self.base(), segment_i_ds: ids.clone(), include_un_healthy: true };
-            let answer = ask!(self.node.world.coordinator, DataCoordClient, get_segment_info, request).await?;
-            if said(answer.status.as_ref()) == Said::Yes {
-                return Ok(answer.infos);
-            }
-            tokio::time::sleep(limits::RETRY_MIN).await;
+        if ids.is_empty() {
+            return Ok(Vec::new());
         }
-        Ok(Vec::new())
+        let request = GetSegmentInfoRequest { base: self.base(), segment_i_ds: ids, include_un_healthy: true };
+        let reply = call_datacoord!(&self.node, GetSegmentInfo, get_segment_info, request).await?;
+        Ok(reply.unwrap_or_default().infos)
     }
 
     /// Nothing else is read from the log until the coordinator has accepted the commit.
@@ -169,14 +153,7 @@ impl Flusher {
         let CommitImportMessageHeader { job_id, .. } = message::header(&record.message.properties);
         let (base, vchannel, commit_timestamp) = (self.base(), vchannel.to_owned(), record.time_tick);
         let request = HandleCommitVchannelRequest { base, job_id, vchannel, commit_timestamp };
-        loop {
-            let coordinator = &self.node.world.coordinator;
-            let answer = ask!(coordinator, DataCoordClient, handle_commit_vchannel, request.clone()).await?;
-            if said(Some(&answer)) == Said::Yes {
-                return Ok(());
-            }
-            tokio::time::sleep(limits::RETRY_MIN).await;
-        }
+        call_datacoord!(&self.node, HandleCommitVchannel, handle_commit_vchannel, request).await.map(drop)
     }
 
     fn base(&self) -> Option<MsgBase> {
@@ -227,14 +204,7 @@ impl Flusher {
                     is_created_by_streaming: true,
                     ..AllocSegmentRequest::default()
                 };
-                loop {
-                    let coordinator = &self.node.world.coordinator;
-                    let answer = ask!(coordinator, DataCoordClient, alloc_segment, request.clone()).await?;
-                    if said(answer.status.as_ref()) == Said::Yes {
-                        break;
-                    }
-                    tokio::time::sleep(limits::RETRY_MIN).await;
-                }
+                call_datacoord!(&self.node, AllocSegment, alloc_segment, request).await?;
             }
             MessageType::Insert => {
                 let header: InsertMessageHeader = message::header(properties);
@@ -328,7 +298,7 @@ impl Flusher {
     }
 
     fn saver(&self, vchannel: &str, collection_id: i64) -> Saver<'_> {
-        Saver { world: &self.node.world, server_id: self.open.server_id, vchannel: vchannel.to_owned(), collection_id }
+        Saver { node: &self.node, server_id: self.open.server_id, vchannel: vchannel.to_owned(), collection_id }
     }
 
     async fn save(&mut self, vchannel: &str, id: i64, at: &MsgPosition, ending: Ending) -> Result<(), Status> {
@@ -339,10 +309,7 @@ impl Flusher {
         let since = buffer.unsaved_since();
         let schema =
             self.open.wal.shards().get(vchannel).map(|shard| shard.schema_at(since).clone()).unwrap_or_default();
-        let outcome = self.saver(vchannel, collection_id).save(id, &mut buffer, &schema, at, ending).await?;
-        if let Err(code) = outcome {
-            tracing::info!(segment = id, code, "a save was refused for good; its rows count as saved");
-        }
+        self.saver(vchannel, collection_id).save(id, &mut buffer, &schema, at, ending).await?;
         if ending == Ending::Growing
             && let Some(channel) = self.channels.get_mut(vchannel)
         {

@@ -28,6 +28,7 @@ mod expiry;
 mod fields;
 mod file_resources;
 mod flusher;
+mod flusher_calls;
 mod handler;
 mod import;
 pub mod invariant;

@@ -1,5 +1,6 @@
 //! What Milvus' processes do when a call to their coordinator fails. The simulated nodes follow this table, and the
-//! cluster tests hold Roost to it. The source is `internal/util/grpcclient/client.go` of Milvus 2.6.22.
+//! cluster tests hold Roost to it. It has two levels: the client that all processes share, and a streaming node's
+//! flusher above it. The sources are `grpcclient`, `flusherimpl`, `syncmgr` and `writebuffer` of Milvus 2.6.22.
 
 use std::error::Error;
 
@@ -30,8 +31,12 @@ pub enum Reaction {
     Reconnect,
 }
 
-/// Milvus' "service unimplemented".
+/// Milvus' codes.
 const UNIMPLEMENTED: i32 = 10;
+const COLLECTION_NOT_FOUND: i32 = 100;
+const CHANNEL_NOT_FOUND: i32 = 500;
+const CHANNEL_NOT_AVAILABLE: i32 = 503;
+const SEGMENT_NOT_FOUND: i32 = 600;
 
 pub fn reaction_to(outcome: CallOutcome<'_>) -> Reaction {
     match outcome {
@@ -46,5 +51,59 @@ pub fn reaction_to(outcome: CallOutcome<'_>) -> Reaction {
             Code::Unimplemented => Reaction::Fail(UNIMPLEMENTED),
             _ => Reaction::Reconnect,
         },
+    }
+}
+
+/// How many refusals of one call a flusher takes, where it does not repeat it for ever.
+pub const REFUSALS_MAX: u32 = 10;
+
+/// The calls for which a streaming node's flusher waits. Meanwhile it saves nothing more of that WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlusherCall {
+    GetChannelRecoveryInfo,
+    GetSegmentInfo,
+    SaveBinlogPaths,
+    AllocSegment,
+    /// Only Milvus 3.0 makes it.
+    HandleCommitVchannel,
+    DropVirtualChannel,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlusherReaction {
+    Proceed,
+    /// Gives up the vchannel, or counts the rows as saved.
+    Skip,
+    /// Does that after [`REFUSALS_MAX`] refusals.
+    RepeatThenSkip,
+    /// Ends the process after [`REFUSALS_MAX`] refusals.
+    RepeatThenPanic,
+    RepeatForEver,
+}
+
+impl FlusherCall {
+    pub const ALL: [Self; 6] = [
+        Self::GetChannelRecoveryInfo,
+        Self::GetSegmentInfo,
+        Self::SaveBinlogPaths,
+        Self::AllocSegment,
+        Self::HandleCommitVchannel,
+        Self::DropVirtualChannel,
+    ];
+
+    pub fn reaction_to(self, status: Option<&common::Status>) -> FlusherReaction {
+        let code = match reaction_to(CallOutcome::Reply(status)) {
+            Reaction::Succeed => return FlusherReaction::Proceed,
+            Reaction::Fail(code) => code,
+            // Real nodes count these too, but only after all attempts of the client, which adds up to minutes.
+            _ => return FlusherReaction::RepeatForEver,
+        };
+        match (self, code) {
+            (Self::GetChannelRecoveryInfo, CHANNEL_NOT_AVAILABLE) => FlusherReaction::Skip,
+            (Self::GetChannelRecoveryInfo, COLLECTION_NOT_FOUND) => FlusherReaction::RepeatThenSkip,
+            (Self::SaveBinlogPaths, CHANNEL_NOT_FOUND | SEGMENT_NOT_FOUND) => FlusherReaction::Skip,
+            (Self::SaveBinlogPaths | Self::DropVirtualChannel, _) => FlusherReaction::RepeatThenPanic,
+            _ => FlusherReaction::RepeatForEver,
+        }
     }
 }

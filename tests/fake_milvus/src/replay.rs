@@ -3,14 +3,12 @@
 
 use tonic::Status;
 
-use super::coordinator::{Said, ask, said};
+use super::flusher_calls::call_datacoord;
 use super::message;
 use super::node::Node;
 use super::wal::Wal;
-use crate::limits;
 use roost_core::pb::common::MsgBase;
 use roost_core::pb::data::DropVirtualChannelRequest;
-use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::messages::MessageType;
 
 /// Only a restore skips so many terms.
@@ -63,19 +61,14 @@ pub async fn replay(node: &Node, wal: &Wal, term: i64) -> Result<(), Status> {
     Ok(())
 }
 
-/// Repeats the call until it succeeds, and then forgets the vchannel.
+/// Forgets the vchannel once the coordinator has accepted its drop.
 pub async fn report_drop(node: &Node, wal: &Wal, vchannel: &str) -> Result<(), Status> {
     let request = DropVirtualChannelRequest {
         base: Some(MsgBase { source_id: node.server_id().unwrap_or_default(), ..MsgBase::default() }),
         channel_name: vchannel.to_owned(),
         ..DropVirtualChannelRequest::default()
     };
-    loop {
-        let answer = ask!(node.world.coordinator, DataCoordClient, drop_virtual_channel, request.clone()).await?;
-        if said(answer.status.as_ref()) == Said::Yes {
-            wal.shards().forget(vchannel);
-            return Ok(());
-        }
-        tokio::time::sleep(limits::RETRY_MIN).await;
-    }
+    call_datacoord!(node, DropVirtualChannel, drop_virtual_channel, request).await?;
+    wal.shards().forget(vchannel);
+    Ok(())
 }

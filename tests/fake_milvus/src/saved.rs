@@ -2,24 +2,19 @@
 
 use tonic::Status;
 
-use super::coordinator::{Said, ask, said};
 use super::flusher::Ending;
+use super::flusher_calls::call_datacoord;
 use super::manifest;
 use super::node::Node;
 use super::store::Row;
-use super::world::World;
-use crate::limits;
 use roost_core::objects::files::{Kind, Place};
 use roost_core::pb::common::MsgBase;
-use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::data::{
     CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentInfo, SegmentLevel, SegmentStartPosition,
 };
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::CollectionSchema;
 
-/// Milvus' codes after which a node does not try again: the channel is another's, the segment is not known.
-const DONE: [i32; 2] = [500, 600];
 const STORAGE_VERSION: i64 = 2;
 
 /// Returns the format in which a node starts segments.
@@ -89,15 +84,14 @@ impl Buffer {
 
 /// Saves for one virtual channel.
 pub struct Saver<'a> {
-    pub world: &'a World,
+    pub node: &'a Node,
     pub server_id: i64,
     pub vchannel: String,
     pub collection_id: i64,
 }
 
 impl Saver<'_> {
-    /// Writes what is in memory and records all files. The inner error is a refusal after which Milvus' nodes take the
-    /// rows for saved.
+    /// Writes what is in memory and records all files.
     pub async fn save(
         &self,
         segment_id: i64,
@@ -105,20 +99,20 @@ impl Saver<'_> {
         schema: &CollectionSchema,
         at: &MsgPosition,
         ending: Ending,
-    ) -> Result<Result<(), i32>, Status> {
+    ) -> Result<(), Status> {
         let rows = std::mem::take(&mut buffer.rows);
         if !rows.is_empty() {
             let mut ids = Vec::new();
             // One for each group of columns, and one for the statistics.
             for _ in 0..schema.fields.len() + 2 {
-                ids.push(self.world.id().await?);
+                ids.push(self.node.world.id().await?);
             }
             let place = Place { collection_id: self.collection_id, partition_id: buffer.partition_id, segment_id };
-            let written = self.world.store.write(place, schema, &rows, || ids.pop().unwrap_or_default());
+            let written = self.node.world.store.write(place, schema, &rows, || ids.pop().unwrap_or_default());
             add(&mut buffer.logs, written.inserts);
             if buffer.storage_version == manifest::V3 {
                 buffer.logs.iter_mut().for_each(|group| manifest::FORMAT.clone_into(&mut group.format));
-                buffer.manifest = manifest::commit(&self.world.store, place, &buffer.manifest);
+                buffer.manifest = manifest::commit(&self.node.world.store, place, &buffer.manifest);
             } else {
                 add(&mut buffer.stats, written.stats);
             }
@@ -141,16 +135,16 @@ impl Saver<'_> {
             manifest_path: buffer.manifest.clone(),
             ..self.request()
         };
-        let outcome = self.ask(request).await?;
+        self.ask(request).await?;
         (buffer.first, buffer.saved_up_to) = (None, at.timestamp);
-        Ok(outcome)
+        Ok(())
     }
 
     /// Deletes are a segment of their own.
     pub async fn save_deletes(&self, deletes: Vec<Row>, first: MsgPosition, last: &MsgPosition) -> Result<(), Status> {
-        let (segment_id, log_id) = (self.world.id().await?, self.world.id().await?);
+        let (segment_id, log_id) = (self.node.world.id().await?, self.node.world.id().await?);
         let place = Place { collection_id: self.collection_id, partition_id: -1, segment_id };
-        let deltalogs = vec![self.world.store.write_log(Kind::Deltas, place, 100, log_id, &deletes)];
+        let deltalogs = vec![self.node.world.store.write_log(Kind::Deltas, place, 100, log_id, &deletes)];
         let request = SaveBinlogPathsRequest {
             segment_id,
             partition_id: place.partition_id,
@@ -161,10 +155,7 @@ impl Saver<'_> {
             seg_level: SegmentLevel::L0.into(),
             ..self.request()
         };
-        if let Err(code) = self.ask(request).await? {
-            tracing::info!(segment = segment_id, code, "deletes were refused for good; they count as saved");
-        }
-        Ok(())
+        self.ask(request).await
     }
 
     fn request(&self) -> SaveBinlogPathsRequest {
@@ -177,19 +168,8 @@ impl Saver<'_> {
         }
     }
 
-    async fn ask(&self, request: SaveBinlogPathsRequest) -> Result<Result<(), i32>, Status> {
-        loop {
-            let status = ask!(self.world.coordinator, DataCoordClient, save_binlog_paths, request.clone()).await?;
-            match said(Some(&status)) {
-                Said::Yes => return Ok(Ok(())),
-                Said::No(code) if DONE.contains(&code) => return Ok(Err(code)),
-                // Milvus' node gives up after a while, and ends.
-                Said::No(_) | Said::NotNow => {
-                    tracing::warn!(reason = status.reason, "a save was refused");
-                    tokio::time::sleep(limits::RETRY_MIN).await;
-                }
-            }
-        }
+    async fn ask(&self, request: SaveBinlogPathsRequest) -> Result<(), Status> {
+        call_datacoord!(self.node, SaveBinlogPaths, save_binlog_paths, request).await.map(drop)
     }
 }
 

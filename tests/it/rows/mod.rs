@@ -8,6 +8,7 @@
 //! - `slow_logs`: changes on logs that are slow, lose answers or get a message twice;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
 //! - `isolation`: a trouble that must not spread, and work that must not wait without a word;
+//! - `reactions`: answers after which a streaming node would wait for ever, or end;
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
 //! - `root_path`: the names of files in a bucket; `backup`: the files that backups keep;
 //! - `undrop`: collections that return after a drop; `replay`: WALs that are newer than a restored backup;
@@ -30,6 +31,7 @@ mod model;
 mod operator;
 mod partitions;
 mod problems;
+mod reactions;
 mod replay;
 mod root_path;
 mod slow_logs;
