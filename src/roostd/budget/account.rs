@@ -25,7 +25,7 @@ pub struct Account {
     pub(super) address: Option<IpAddr>,
     pub(super) opened: Instant,
     connection: AtomicWaker,
-    /// The numbers of [`Activity`] of both kinds.
+    /// The numbers of each [`Activity`] and [`OpenChange`].
     calls: AtomicUsize,
     changes: AtomicUsize,
 }
@@ -135,29 +135,45 @@ impl Drop for Account {
 }
 
 /// Work on a connection, until this is dropped. It decides which connections are closed first.
-pub struct Activity {
-    account: Arc<Account>,
-    is_change: bool,
-}
+pub struct Activity(Arc<Account>);
 
 impl Activity {
     /// An open call, or a piece of a reply that is not sent yet.
     pub fn call(account: &Arc<Account>) -> Self {
         account.calls.fetch_add(1, Relaxed);
-        Activity { account: account.clone(), is_change: false }
-    }
-
-    /// A change that a proxy may execute. If its connection ends, an SDK repeats it, and rows are doubled.
-    pub fn change(account: &Arc<Account>) -> Self {
-        account.changes.fetch_add(1, Relaxed);
-        Activity { account: account.clone(), is_change: true }
+        Activity(account.clone())
     }
 }
 
 impl Drop for Activity {
     fn drop(&mut self) {
-        let count = if self.is_change { &self.account.changes } else { &self.account.calls };
-        count.fetch_sub(1, Relaxed);
+        self.0.calls.fetch_sub(1, Relaxed);
+    }
+}
+
+/// A change that a proxy may execute. If its connection ends, an SDK repeats it, and rows are doubled.
+pub struct OpenChange {
+    account: Arc<Account>,
+    promised: isize,
+}
+
+impl OpenChange {
+    /// Refuses a change if all of them could outgrow three quarters of the clients' room, as they do when a proxy is
+    /// slow. The connections of searches would be closed for them, and then their own.
+    pub fn admit(account: &Arc<Account>, bytes_max: usize) -> Option<Self> {
+        let budget = &account.budget;
+        let promised = if account.group() == Group::Clients { bytes_max.cast_signed() } else { 0 };
+        let others = budget.promised_to_changes.fetch_add(promised, Relaxed);
+        account.changes.fetch_add(1, Relaxed);
+        let change = OpenChange { account: account.clone(), promised };
+        (promised == 0 || others + promised <= budget.capacity(Group::Clients) / 4 * 3).then_some(change)
+    }
+}
+
+impl Drop for OpenChange {
+    fn drop(&mut self) {
+        self.account.changes.fetch_sub(1, Relaxed);
+        self.account.budget.promised_to_changes.fetch_sub(self.promised, Relaxed);
     }
 }
 

@@ -32,8 +32,9 @@ impl Budget {
         let Some(_evicting) = self.evicting.try_lock() else { return };
         let is_over = || self.free(group) < 0;
         let lacks_bytes = || self.free(group) < self.capacity(group) / SLACK;
-        // A stranger is idle until its first call, and goes by its age.
-        let harmless: &[Choice] = if group.is_strangers() { &[WITHOUT_CHANGE] } else { &[IDLE, WITHOUT_CHANGE] };
+        // A stranger is idle until its first call, and goes by its age. If its change protected it, it could keep
+        // every newcomer out.
+        let harmless: &[Choice] = if group.is_strangers() { &[ANY] } else { &[IDLE, WITHOUT_CHANGE] };
         if group == Group::Milvus && is_over() {
             self.evict_in_turn(Group::Clients, harmless, || lacks_bytes() && self.is_lending());
             self.evict_in_turn(Group::Clients, &[ANY], || is_over() && self.is_lending());
@@ -44,7 +45,8 @@ impl Budget {
         }
         let (connections, most) = (&self.pool(group).connections, self.pool(group).connections_max);
         if connections.load(Relaxed) > most {
-            self.evict_in_turn(group, &[WITHOUT_CHANGE, ANY], || connections.load(Relaxed) > most - most / SLACK);
+            let choices: &[Choice] = if group.is_strangers() { &[ANY] } else { &[WITHOUT_CHANGE, ANY] };
+            self.evict_in_turn(group, choices, || connections.load(Relaxed) > most - most / SLACK);
         }
     }
 

@@ -23,7 +23,7 @@ use roost_core::process::host_stats::Machine;
 use roost_core::process::series::Series;
 use roost_core::process::supervisor::open_files_limit;
 
-pub use account::{Account, Activity, Charge};
+pub use account::{Account, Activity, Charge, OpenChange};
 
 /// The least fits the largest request of Milvus' processes. More than the most would only serve abuse.
 const BYTES_MIN: u64 = 128 << 20;
@@ -89,6 +89,8 @@ pub struct Budget {
     pools: [Pool; Group::ALL.len()],
     /// Bytes that clients and Milvus may borrow. Milvus gets them back from clients when it needs them.
     common: isize,
+    /// The most that the open changes of clients can come to hold.
+    promised_to_changes: AtomicIsize,
     /// By their place in memory.
     accounts: Mutex<HashMap<usize, Weak<Account>>>,
     /// Held while connections are evicted. It has the time of the last search after a refusal.
@@ -124,7 +126,8 @@ impl Budget {
             };
             Pool { reserved, connections_max: connections_max as isize, ..Pool::default() }
         });
-        Arc::new(Budget { pools, common: 12 * part, accounts: Mutex::default(), evicting: Mutex::default() })
+        let (promised_to_changes, accounts, evicting) = Default::default();
+        Arc::new(Budget { pools, common: 12 * part, promised_to_changes, accounts, evicting })
     }
 
     fn pool(&self, group: Group) -> &Pool {

@@ -61,13 +61,34 @@ fn the_heaviest_address_loses_its_connections() {
 fn a_change_is_cut_off_last_and_never_for_a_request() {
     let budget = budget();
     let inserting = [caller(&budget, Group::Clients, 1, 10 * MIB)];
-    let _change = Activity::change(&inserting[0].0);
+    let _change = OpenChange::admit(&inserting[0].0, 10 * MIB).unwrap();
     let other = [caller(&budget, Group::Clients, 2, 0)];
     assert!(!other[0].1.try_set(5 * MIB));
     other[0].1.set(7 * MIB);
     assert_eq!((evicted(&inserting), evicted(&other)), (0, 1));
     inserting[0].1.set(17 * MIB);
     assert_eq!(evicted(&inserting), 1);
+}
+
+#[test]
+fn changes_that_wait_for_a_slow_proxy_close_no_connection() {
+    let budget = budget();
+    let clients: Vec<_> = (0..20).map(|host| caller(&budget, Group::Clients, host, 100 << 10)).collect();
+    let admit = |client: &Caller| OpenChange::admit(&client.0, 2 * MIB);
+    let mut changes: Vec<_> = clients.iter().map_while(admit).collect();
+    clients[..changes.len()].iter().for_each(|(_, charge, _)| charge.set(2 * MIB));
+    assert_eq!((changes.len(), evicted(&clients)), (6, 0));
+    changes.pop();
+    assert!(admit(&clients[19]).is_some());
+}
+
+#[test]
+fn the_change_of_a_stranger_keeps_no_newcomer_out() {
+    let budget = budget();
+    let stranger = [caller(&budget, Group::ClientStrangers, 1, 3 * MIB - 1)];
+    let _change = OpenChange::admit(&stranger[0].0, MIB).unwrap();
+    let newcomer = [caller(&budget, Group::ClientStrangers, 2, 50 << 10)];
+    assert_eq!((evicted(&stranger), evicted(&newcomer)), (1, 0));
 }
 
 #[test]

@@ -22,6 +22,7 @@ use tower::Service;
 use super::deliver::Frame;
 use super::hub::Hub;
 use super::stream::WatchStream;
+use crate::budget::{Account, Charge};
 use crate::etcd::{Headers, error};
 
 /// Maximum size of a client's message on a Watch stream: a key and a range end of etcd's largest request.
@@ -45,9 +46,10 @@ impl WatchService {
         WatchService { hub, headers }
     }
 
-    fn open(&self, inbound: Streaming<WatchRequest>) -> Result<Response<Frames>, Status> {
+    fn open(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Frames>, Status> {
         let registration = self.hub.register().ok_or_else(|| error::STOPPED.status())?;
-        let stream = WatchStream::new(self.headers.clone(), registration, inbound);
+        let charge = Charge::new(Account::of(request.extensions()), 0);
+        let stream = WatchStream::new(self.headers.clone(), registration, request.into_inner(), charge);
         let next = |mut stream: WatchStream<_>| async move { stream.next().await.map(|frame| (frame, stream)) };
         Ok(Response::new(Box::pin(futures::stream::unfold(stream, next))))
     }
@@ -61,7 +63,7 @@ impl StreamingService<WatchRequest> for WatchService {
     type Future = Ready<Result<Response<Frames>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        std::future::ready(self.open(request.into_inner()))
+        std::future::ready(self.open(request))
     }
 }
 

@@ -22,7 +22,7 @@ use tonic::body::Body;
 
 use super::proxies::{Answers, Busy, Proxies};
 use crate::budget::body::no_room;
-use crate::budget::{Account, Activity, Charge};
+use crate::budget::{Account, Charge, OpenChange};
 use crate::limits;
 
 /// How long a proxy may take to connect, or to answer a probe, before another proxy is tried.
@@ -38,6 +38,9 @@ const ROWS_WINDOW_BYTES: u32 = 256 << 10;
 const ROWS_CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 /// What hyper holds of a request that is passed on while it arrives: its buffer, and a piece that waits for it.
 const STREAMED_BYTES: usize = 768 << 10;
+/// What a call holds beside the bytes that were read. While a request arrives, that includes its connection's window.
+const CALL_BYTES_MAX: usize = 32 << 10;
+const STREAMED_CALL_BYTES_MAX: usize = 2 << 20;
 /// Connections to each proxy for large requests. On one connection they would share a window, and delay searches.
 const BULK_CONNECTIONS: usize = 4;
 const BULK_BYTES_MIN: usize = 1 << 20;
@@ -135,7 +138,8 @@ impl DataPlane {
         if !whole && !sending.try_set(STREAMED_BYTES) {
             return Err(no_room());
         }
-        let change = (!repeatable).then(|| Activity::change(account));
+        let bytes_max = passing.begun.len() + if whole { CALL_BYTES_MAX } else { STREAMED_CALL_BYTES_MAX };
+        let change = (!repeatable).then(|| OpenChange::admit(account, bytes_max).ok_or_else(no_room)).transpose()?;
         let headers = passed_on(protocol, &parts.headers);
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let (mut tried, mut failed) = (Vec::new(), None);
@@ -262,7 +266,7 @@ fn answered<B>(
     response: Response<B>,
     protocol: Protocol,
     ahead: Charge,
-    place: (Busy, OwnedSemaphorePermit, Option<Activity>),
+    place: (Busy, OwnedSemaphorePermit, Option<OpenChange>),
 ) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,

@@ -1,5 +1,5 @@
 //! Request bodies that are counted in the budget while their services read them. A unary call counts with
-//! everything received until it is answered, and a stream with its unfinished message.
+//! everything received until it is answered, and a stream with its largest message, whose buffer tonic keeps.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::budget::Charge;
 enum Counting {
     /// All bytes received so far.
     All(usize),
-    /// The bytes of the incomplete message.
-    Unfinished(Framing),
+    /// The bytes of the largest message.
+    Largest(Framing),
 }
 
 /// The position of a stream in gRPC's framing.
@@ -29,10 +29,11 @@ struct Framing {
     /// The bytes that the message still lacks, once its header is complete.
     lacks: usize,
     open: usize,
+    largest: usize,
 }
 
 impl Framing {
-    /// Returns how many bytes of an unfinished message have arrived, including this data.
+    /// Returns how many bytes of the largest message have arrived, including this data.
     fn after(&mut self, mut data: &[u8]) -> usize {
         while let Some((byte, rest)) = data.split_first() {
             if let Some(slot) = self.header.get_mut(self.had) {
@@ -48,11 +49,12 @@ impl Framing {
                 self.lacks -= taken;
                 self.open += taken;
             }
+            self.largest = self.largest.max(self.open + self.had);
             if self.had == FRAME_HEADER && self.lacks == 0 {
-                *self = Framing::default();
+                (self.had, self.open) = (0, 0);
             }
         }
-        self.open + self.had
+        self.largest
     }
 }
 
@@ -70,9 +72,9 @@ impl Metered {
         Self::counting(body, charge, Counting::All(0), refusal)
     }
 
-    /// Counts each message until it is complete.
+    /// Counts the largest message until the stream ends.
     pub(super) fn stream(body: Body, charge: &Arc<Charge>, refusal: fn() -> Status) -> Body {
-        Self::counting(body, charge, Counting::Unfinished(Framing::default()), refusal)
+        Self::counting(body, charge, Counting::Largest(Framing::default()), refusal)
     }
 
     fn counting(body: Body, charge: &Arc<Charge>, counting: Counting, refusal: fn() -> Status) -> Body {
@@ -94,7 +96,7 @@ impl HttpBody for Metered {
                     *bytes += data.len();
                     *bytes
                 }
-                Counting::Unfinished(framing) => framing.after(data),
+                Counting::Largest(framing) => framing.after(data),
             };
             if !self.charge.try_set(counts) {
                 return Poll::Ready(Some(Err((self.refusal)())));
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_counts_what_is_unfinished() {
+    async fn a_stream_counts_its_largest_message() {
         let charge = charge(1 << 20);
         let mut body = Metered::stream(
             pieces(&[
@@ -154,7 +156,7 @@ mod tests {
             &charge,
             full,
         );
-        for counted in [3, 7, 0, 0, 6, 1, 8] {
+        for counted in [3, 7, 8, 8, 8, 9, 9] {
             assert!(body.frame().await.unwrap().is_ok());
             assert_eq!(charge.bytes(), counted);
         }

@@ -149,7 +149,14 @@ impl MeteredCall {
             // A refusal sends a status in place of the message, which would contradict an announced length.
             response.headers_mut().remove(header::CONTENT_LENGTH);
         }
-        response.map(|body| MeteredReply { body, call: self, is_grpc, has_begun: false })
+        response.map(|body| MeteredReply {
+            body,
+            call: self,
+            is_grpc,
+            has_begun: false,
+            largest_piece: 0,
+            buffer: None,
+        })
     }
 }
 
@@ -164,9 +171,18 @@ pub(super) struct MeteredReply {
     call: MeteredCall,
     is_grpc: bool,
     has_begun: bool,
+    largest_piece: usize,
+    buffer: Option<Charge>,
 }
 
 impl MeteredReply {
+    /// While a stream waits for its next message, tonic keeps the buffer of its largest one.
+    fn charge_buffer(&mut self) {
+        if self.largest_piece > CALL_BYTES {
+            self.buffer.get_or_insert_with(|| Charge::new(&self.call.meter.account, 0)).set(self.largest_piece);
+        }
+    }
+
     /// A unary reply is one piece. A stream that has begun is not refused.
     fn charge(&mut self, bytes: Bytes) -> Result<Frame<ChargedBytes>, Status> {
         let (account, is_first) = (&self.call.meter.account, !std::mem::replace(&mut self.has_begun, true));
@@ -176,6 +192,7 @@ impl MeteredReply {
             refusal.add_header(&mut trailers)?;
             return if self.is_grpc { Ok(Frame::trailers(trailers)) } else { Err(refusal) };
         }
+        self.largest_piece = self.largest_piece.max(bytes.len());
         let charge = Charge::new(account, bytes.len() + if is_first { CALL_BYTES } else { ENTRY_BYTES });
         Ok(Frame::data(ChargedBytes { bytes, _charge: charge, _activity: Activity::call(account) }))
     }
@@ -189,7 +206,10 @@ impl HttpBody for MeteredReply {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<ChargedBytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            self.charge_buffer();
+            return Poll::Pending;
+        };
         Poll::Ready(frame.map(|frame| match frame?.into_data() {
             Ok(bytes) => self.charge(bytes),
             Err(other) => Ok(Frame::trailers(other.into_trailers().unwrap_or_default())),

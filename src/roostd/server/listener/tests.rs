@@ -112,6 +112,31 @@ async fn requests_that_nobody_reads_count() {
     assert!(tokio::time::timeout(Duration::from_secs(30), first_end).await.unwrap().0.is_err());
 }
 
+#[tokio::test]
+async fn streams_that_have_sent_a_large_message_count() {
+    use futures::{StreamExt, stream};
+
+    let (listener, address) = listener(Port::Internal).await;
+    let service = tower::service_fn(async |_| {
+        let message = Ok::<_, Status>(http_body::Frame::data(Bytes::from(vec![0; MIB])));
+        Ok(Response::new(Body::new(http_body_util::StreamBody::new(stream::iter([message]).chain(stream::pending())))))
+    });
+    tokio::spawn(listener.serve(service, std::future::pending()));
+    // Strangers have 4 MiB here. Each message is read before the next stream opens.
+    let mut streams = Vec::new();
+    for _ in 0..5 {
+        let (mut stream, mut read) = (call(address, ("any", "")).await.into_data_stream(), 0);
+        while read < MIB
+            && let Some(Ok(piece)) = stream.next().await
+        {
+            read += piece.len();
+        }
+        streams.push(stream);
+    }
+    let first_end = futures::future::select_all(streams.iter_mut().map(StreamExt::next));
+    tokio::time::timeout(Duration::from_secs(30), first_end).await.expect("no connection was closed");
+}
+
 proptest! {
     #[test]
     fn data_is_counted_however_the_frames_are_cut(

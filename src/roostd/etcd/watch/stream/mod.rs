@@ -24,6 +24,7 @@ use super::hub::Registration;
 use super::queue::{Gap, Item, Matches, Taken};
 use super::selector::Selector;
 use super::{Inbound, change::Change};
+use crate::budget::Charge;
 use crate::etcd::{Headers, error};
 use crate::limits;
 
@@ -42,6 +43,8 @@ pub struct WatchStream<I> {
     ids: HashMap<i64, u64>,
     next_id: i64,
     key_bytes: usize,
+    /// For the watchers and their keys.
+    charge: Charge,
     /// Interests with watchers that read history.
     behind: VecDeque<u64>,
     ready: VecDeque<Frame>,
@@ -72,7 +75,7 @@ impl Interest {
 }
 
 impl<I: Inbound> WatchStream<I> {
-    pub fn new(headers: Headers, registration: Registration, inbound: I) -> Self {
+    pub fn new(headers: Headers, registration: Registration, inbound: I, charge: Charge) -> Self {
         let period = registration.hub().progress_interval();
         let mut notices = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
         notices.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -87,6 +90,7 @@ impl<I: Inbound> WatchStream<I> {
             ids: HashMap::new(),
             next_id: 0,
             key_bytes: 0,
+            charge,
             behind: VecDeque::new(),
             ready: VecDeque::new(),
             asked: (0, 0),

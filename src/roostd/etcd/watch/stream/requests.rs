@@ -15,6 +15,8 @@ use crate::limits;
 /// all their watches on one stream.
 const WATCHERS_PER_STREAM_MAX: usize = 100_000;
 const WATCH_KEY_BYTES_PER_STREAM_MAX: usize = 64 << 20;
+/// What a watcher takes in the tables of its stream and of the hub, estimated from above.
+const WATCHER_BYTES: usize = 768;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -60,7 +62,7 @@ impl<I: Inbound> WatchStream<I> {
         if request.watch_id != 0 && self.ids.contains_key(&request.watch_id) {
             return self.refuse(DUPLICATE_ID);
         }
-        if full {
+        if full || !self.charge.try_set(self.watcher_bytes() + WATCHER_BYTES + bytes) {
             return self.refuse(TOO_MANY);
         }
         let watch_id = match request.watch_id {
@@ -100,6 +102,10 @@ impl<I: Inbound> WatchStream<I> {
         Ok(())
     }
 
+    fn watcher_bytes(&self) -> usize {
+        self.ids.len() * WATCHER_BYTES + self.key_bytes
+    }
+
     /// Returns the next id that the client has not chosen itself.
     fn free_id(&mut self) -> i64 {
         while self.ids.contains_key(&self.next_id) {
@@ -131,5 +137,6 @@ impl<I: Inbound> WatchStream<I> {
             self.by_selector.remove(&interest.selector);
             self.registration.remove(number);
         }
+        self.charge.set(self.watcher_bytes());
     }
 }

@@ -27,6 +27,7 @@ use tonic::Status;
 
 use super::hub::{Bounds, Hub};
 use super::stream::WatchStream;
+use crate::budget::{Activity, Budget, Charge, Group};
 use crate::etcd::Headers;
 
 /// Longer than anything takes here, unless it hangs.
@@ -120,10 +121,17 @@ impl Node {
     }
 
     fn open(&self) -> Client {
+        self.open_within(&Budget::new(1 << 30, u64::MAX))
+    }
+
+    fn open_within(&self, budget: &Arc<Budget>) -> Client {
+        let account = budget.open(Group::Milvus, None);
+        let charge = Charge::new(&account, 0);
         let (ask, asked) = mpsc::unbounded_channel();
         let registration = self.hub.register().unwrap();
         let inbound = UnboundedReceiverStream::new(asked);
-        Client { ask, stream: WatchStream::new(Headers::new(self.replica.clone()), registration, inbound) }
+        let stream = WatchStream::new(Headers::new(self.replica.clone()), registration, inbound, charge);
+        Client { ask, stream, _call: Activity::call(&account) }
     }
 
     /// Waits until the hub has passed on all changes.
@@ -138,6 +146,7 @@ impl Node {
 struct Client {
     ask: mpsc::UnboundedSender<Result<WatchRequest, Status>>,
     stream: WatchStream<UnboundedReceiverStream<Result<WatchRequest, Status>>>,
+    _call: Activity,
 }
 
 impl Client {

@@ -152,3 +152,17 @@ async fn subscriptions_in_the_process_are_exact_too() {
     }
     assert!(matches!(node.hub.subscribe(b"b", b"a", 0), Err(Lost::EmptyRange)));
 }
+
+#[tokio::test]
+async fn the_watchers_of_all_streams_share_the_budget() {
+    let node = Node::start(Bounds::default()).await;
+    // Milvus' processes may have 5 MiB of it.
+    let budget = Budget::new(8 << 20, u64::MAX);
+    let large = || on(&vec![b'k'; 3 << 20], b"", 0);
+    let (mut first, mut second) = (node.open_within(&budget), node.open_within(&budget));
+    assert!(!first.watch(large()).await.canceled);
+    assert!(second.watch(large()).await.cancel_reason.contains("too many watchers"));
+    first.cancel(0);
+    assert!(first.next().await.canceled);
+    assert!(!second.watch(large()).await.canceled);
+}
