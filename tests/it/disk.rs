@@ -255,3 +255,15 @@ async fn a_node_starts_without_a_free_byte_by_giving_up_its_ballast() {
     cluster.start_all();
     cluster.ready().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_node_without_its_peers_sends_milvus_away() {
+    let Some((mut cluster, disk)) = start("a_paused_node_without_its_peers_sends_milvus_away").await else { return };
+    cluster.transfer_to(1).await;
+    disk.fill_until(LOW_MIB);
+    reports(&cluster, "it has stopped following the log").await;
+    cluster.node(1).pause();
+    cluster.node(3).pause();
+    crate::redirect::sends_milvus_away(&cluster, 2).await;
+    cluster.kill_all();
+}

@@ -51,7 +51,7 @@ async fn reaction_to_timestamp(cluster: &Cluster, node: u64) -> Reaction {
 }
 
 /// Until then the node must serve: any other answer would keep Milvus there.
-async fn sends_milvus_away(cluster: &Cluster, node: u64) {
+pub async fn sends_milvus_away(cluster: &Cluster, node: u64) {
     let reaction = soon("the node stops serving", async || {
         Some(reaction_to_timestamp(cluster, node).await).filter(|reaction| *reaction != Reaction::Succeed)
     });
@@ -158,6 +158,8 @@ async fn a_node_without_its_peers_ends_the_calls_of_both_clients_of_milvus() {
 
     cluster.node(2).pause();
     cluster.node(3).pause();
+    let begun = PutRequest { key: b"begun".into(), ..Default::default() };
+    assert_eq!(within(etcd.kv.put(from_go_client(begun))).await.unwrap_err().code(), Code::Unavailable);
     sends_milvus_away(&cluster, 1).await;
     assert_eq!(told(&watch.message().await.unwrap_err()), NO_CONNECTION);
     let put = PutRequest { key: b"key".into(), ..Default::default() };

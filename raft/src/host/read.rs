@@ -32,6 +32,11 @@ impl<M: Machine> HostCore<M> {
         reached.map(|applied| applied.map_or(0, |id| id.index())).map_err(|_| ReadError::Stopped)
     }
 
+    /// Whether a leader with a quorum answers this node in time, however far this node is behind.
+    pub async fn reaches_leader(&self, deadline: Instant) -> bool {
+        matches!(timeout_at(deadline, self.read_index()).await, Ok(Ok(_)))
+    }
+
     /// Confirms that this node was still the leader of `term` at some moment after this call began.
     pub async fn confirm_leader(&self, term: u64) -> Result<(), ReadError> {
         if self.leader_checks.holds_lease(term) {

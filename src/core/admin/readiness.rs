@@ -25,6 +25,8 @@ use std::time::Duration;
 const HEALTH_CONFIRM_WAIT: Duration = Duration::from_secs(2);
 /// A node counts as cut off only after this many election timeouts: the lease, and a vote that may be split.
 const CUT_OFF_ELECTIONS: u32 = 3;
+/// After a failed read, a leader has this long to show that only this node is behind.
+const LEADER_WAIT: Duration = Duration::from_millis(500);
 
 /// Metadata key of a health check from another node. The leader must not pass such a check on.
 const OWN_ONLY: &str = "roost-own-health";
@@ -42,12 +44,19 @@ pub struct Health {
     /// When the first probe began of those that have failed in a row.
     failing_since: Mutex<Option<Instant>>,
     cut_off: watch::Sender<bool>,
+    /// Cut off, and not just behind the leader.
+    leaderless: watch::Sender<bool>,
     /// No probe has ended yet, so the leader may be only the one that the disk remembers.
     awaits_probe: AtomicBool,
     /// What [`Health::is_detached`] said at the last probe.
     detached: watch::Sender<bool>,
     /// Clients must log in, and the user `root` was not yet seen in this node's tables.
     lacks_root: AtomicBool,
+}
+
+/// Wakes the receivers only for a change.
+fn publish(flag: &watch::Sender<bool>, value: bool) {
+    flag.send_if_modified(|old| std::mem::replace(old, value) != value);
 }
 
 impl Health {
@@ -67,6 +76,7 @@ impl Health {
             unconfirmed: watch::Sender::new(false),
             failing_since: Mutex::default(),
             cut_off: watch::Sender::new(false),
+            leaderless: watch::Sender::new(false),
             awaits_probe: AtomicBool::new(false),
             detached: watch::Sender::new(false),
             lacks_root: AtomicBool::new(security.authorization_enabled),
@@ -98,22 +108,24 @@ impl Health {
     /// Tries a linearizable read. The last leader stays known forever. So only this read reveals that no node leads any
     /// more, or that this node is isolated.
     pub async fn probe(&self) {
-        let is_detached = self.is_detached();
-        self.detached.send_if_modified(|detached| std::mem::replace(detached, is_detached) != is_detached);
+        publish(&self.detached, self.is_detached());
         let began = Instant::now();
-        let confirmed = self.replica.read_barrier(began + HEALTH_CONFIRM_WAIT).await.is_ok();
-        self.update_cut_off((!confirmed).then_some(began));
-        self.unconfirmed.send_if_modified(|unconfirmed| std::mem::replace(unconfirmed, !confirmed) == confirmed);
+        let deadline = began + HEALTH_CONFIRM_WAIT;
+        let confirmed = self.replica.read_barrier(deadline).await.is_ok();
+        publish(&self.unconfirmed, !confirmed);
         self.awaits_probe.store(false, Ordering::Release);
+        // A node that is short of disk space confirms no read, but it serves by forwarding calls to the leader.
+        let serves = confirmed || (self.replica.is_paused() && self.replica.reaches_leader(deadline).await);
+        self.update_cut_off((!serves).then_some(began));
+        let is_leaderless = self.is_cut_off() && !self.replica.reaches_leader(Instant::now() + LEADER_WAIT).await;
+        publish(&self.leaderless, is_leaderless);
     }
 
     fn update_cut_off(&self, failed_probe: Option<Instant>) {
         let mut since = self.failing_since.lock();
         *since = failed_probe.map(|began| since.unwrap_or(began));
         let grace = Duration::from_millis(self.config.get().raft.election_max_ms) * CUT_OFF_ELECTIONS;
-        // A node that is short of disk space confirms no read either, but it forwards calls to the leader.
-        let is_cut_off = since.is_some_and(|since| since.elapsed() >= grace) && !self.replica.is_paused();
-        self.cut_off.send_if_modified(|cut_off| std::mem::replace(cut_off, is_cut_off) != is_cut_off);
+        publish(&self.cut_off, since.is_some_and(|since| since.elapsed() >= grace));
     }
 
     /// Whether callers should try another node, because this one has reached no quorum for longer than any election.
@@ -123,6 +135,11 @@ impl Health {
 
     pub fn until_cut_off(&self) -> impl Future<Output = ()> + Send + 'static {
         until_set(self.cut_off.subscribe())
+    }
+
+    /// Returns once this node is cut off, and no leader answers it either.
+    pub async fn until_leaderless(&self) {
+        until_set(self.leaderless.subscribe()).await;
     }
 
     /// Whether there was no quorum for longer than an election takes.

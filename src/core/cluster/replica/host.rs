@@ -45,6 +45,10 @@ impl Replica for HostReplica {
         Ok(self.host.read_barrier(deadline.into()).await?)
     }
 
+    async fn reaches_leader(&self, deadline: Instant) -> bool {
+        self.host.reaches_leader(deadline.into()).await
+    }
+
     async fn swept(&self, index: u64) {
         self.host.swept(index).await;
     }

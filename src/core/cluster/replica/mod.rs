@@ -84,6 +84,11 @@ pub trait Replica: Send + Sync + 'static {
     /// Returns the applied index once [`Replica::view`] shows everything that was acknowledged before this call.
     async fn read_barrier(&self, deadline: Instant) -> Result<u64, Error>;
 
+    /// Whether a leader with a quorum answers this node in time, however far this node is behind.
+    async fn reaches_leader(&self, deadline: Instant) -> bool {
+        self.read_barrier(deadline).await.is_ok()
+    }
+
     /// Waits until this node has deleted the history that the entries up to `index` have compacted.
     async fn swept(&self, _index: u64) {}
 

@@ -3,6 +3,7 @@
 //! call, and limits the number, bytes and time of calls.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -129,11 +130,14 @@ pub(super) async fn serve(
     if is_movable && !is_doubtful_read && ingress.stays_cut_off().await {
         return NO_CONNECTION.status().into_http();
     }
-    let answer = serve_here(ingress, inner, request, method, kind, is_doubtful_read.then_some(QUORUM_WAIT));
-    // The client would not repeat a write that has begun, and a long one may itself keep reads waiting.
-    let is_write = !is_read && kind != EtcdCall::Stream;
-    if !is_movable || is_doubtful_read || is_write {
+    // Pinned, or each of the futures below would need room for a copy of it.
+    let answer = pin!(serve_here(ingress, inner, request, method, kind, is_doubtful_read.then_some(QUORUM_WAIT)));
+    if !is_movable || is_doubtful_read {
         return answer.await;
+    }
+    if !is_read && kind != EtcdCall::Stream {
+        // Woodpecker appends nothing while its write waits. After an error, Milvus repeats the append.
+        return ingress.unless_leaderless(answer).await.unwrap_or_else(|| TIMEOUT.status().into_http());
     }
     match ingress.unless_cut_off(answer).await {
         Some(response) if kind == EtcdCall::Stream => {

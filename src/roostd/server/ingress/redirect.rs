@@ -67,6 +67,16 @@ impl Ingress {
         }
     }
 
+    /// Does the same for a write. A long one keeps reads waiting too, so it ends only if no leader answers.
+    pub(super) async fn unless_leaderless<T>(&self, write: impl Future<Output = T>) -> Option<T> {
+        let Some(health) = self.health() else { return Some(write.await) };
+        tokio::select! {
+            biased;
+            answer = write => Some(answer),
+            () = health.until_leaderless() => None,
+        }
+    }
+
     pub(super) fn until_cut_off(&self) -> BoxFuture<'static, ()> {
         self.health().map_or_else(|| std::future::pending().boxed(), |health| health.until_cut_off().boxed())
     }
