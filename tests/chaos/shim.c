@@ -150,6 +150,9 @@ ssize_t pread(int fd, void *data, size_t length, off_t offset) {
     return -1;
 }
 
+/* Rust's name for the same call. */
+ssize_t pread64(int fd, void *data, size_t length, off64_t offset) { return pread(fd, data, length, offset); }
+
 /* The node's log is on another disk. Tokio wakes a thread that waits for sockets by writing a counter. */
 ssize_t write(int fd, const void *data, size_t length) {
     if (!real_syscall) find_real();

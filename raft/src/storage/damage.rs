@@ -1,7 +1,10 @@
 //! Tells damage from other errors of a disk. Damaged data is gone, and the node may replace itself. After any other
 //! error, such as a lack of descriptors or space, the data is unknown for now.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
@@ -41,6 +44,23 @@ pub(super) fn of_rocksdb(text: &str) -> io::Error {
     let is_unreadable = is_read && UNREADABLE.iter().any(|errno| text.contains(&description(*errno)));
     let shown = format!("RocksDB: {text}");
     if text.starts_with("Corruption") || is_lost || is_unreadable { damaged(shown) } else { io::Error::other(shown) }
+}
+
+/// Returns the file of the database that could not be read, if that is the damage which `text` describes.
+pub fn unreadable_file(text: &str, data_dir: &Path) -> Option<PathBuf> {
+    let (_, rest) = ROCKSDB_READS.iter().find_map(|read| text.split_once(read))?;
+    let mut files = std::fs::read_dir(data_dir.join("db")).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
+    files.find(|file| rest.contains(&format!("{}: ", file.display())))
+}
+
+pub fn read_whole(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
+    let mut buffer = vec![0; 1 << 20];
+    let mut offset = 0;
+    while let read @ 1.. = file.read_at(&mut buffer, offset)? {
+        offset += read as u64;
+    }
+    Ok(())
 }
 
 /// Returns the text of `strerror`.

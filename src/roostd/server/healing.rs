@@ -13,6 +13,20 @@ use roost_core::config::Config;
 use roost_core::process::{shutdown, supervisor};
 use roost_core::tls::Links;
 use roost_raft::join::majority_runs;
+use roost_raft::storage::damage;
+
+const REREAD_ATTEMPTS: u32 = 5;
+const REREAD_PAUSE: Duration = Duration::from_secs(1);
+
+/// A network disk may fail a read that succeeds a moment later. Then the node needs only a restart.
+pub(super) fn is_readable_again(config: &Config, error: &dyn Display) -> bool {
+    let Some(file) = damage::unreadable_file(&error.to_string(), &config.node.data_dir) else { return false };
+    tracing::warn!(?file, "reading the file again");
+    (0..REREAD_ATTEMPTS).any(|_| {
+        std::thread::sleep(REREAD_PAUSE);
+        damage::read_whole(&file).is_ok()
+    })
+}
 
 /// Waits for a majority without this node, whose runtimes have ended. The others may be starting at the same time.
 pub(super) fn may_give_up_disk(config: &Config, damage: &dyn Display) -> bool {

@@ -139,12 +139,14 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
         let error = healing::start_empty(&config);
         tracing::error!(%error, "this node cannot replace itself");
     }
+    let has_passed = damage.is_some_and(|error| healing::is_readable_again(&config, error));
     if config.ephemeral {
         // The directory was created for this run, and a leftover does no harm.
         let _ = std::fs::remove_dir_all(&config.node.data_dir);
     }
     match outcome {
         Ok(()) | Err(Error::Stopped) => ExitCode::SUCCESS,
+        Err(_) if has_passed => complain(&"the disk has failed a read that now succeeds; start this node again", 1),
         Err(error) if config.joins() && error.exit_code() == EXIT_DISK => {
             complain(&format_args!("{error}. With cluster.join, a start on an empty directory is enough"), EXIT_DISK)
         }

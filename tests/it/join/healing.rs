@@ -92,6 +92,26 @@ async fn a_running_leader_that_meets_a_bad_sector_replaces_itself_and_waits_for_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_node_asks_for_a_restart_only_if_its_failed_read_succeeds_later() {
+    let mut cluster = Cluster::prepare(1, enabled());
+    let disk = FailingDisk::of(cluster.node(1));
+    cluster.start_all();
+    let etcd = EtcdClient::new(&cluster.at(1).client);
+    for number in 0..20 {
+        soon("a put", async || etcd.put(&format!("key/{number}"), vec![number; 16 << 10], 0).await.ok()).await;
+    }
+    cluster.stop(1).await;
+    for (is_lasting, code) in [(false, 1), (true, 3)] {
+        cluster.node(1).start();
+        etcd.serves().await;
+        disk.set_unreadable(true);
+        etcd.get_prefix("key/").await.unwrap_err();
+        disk.set_unreadable(is_lasting);
+        assert_eq!(cluster.node(1).ended(Duration::from_secs(60)).code(), Some(code), "{}", cluster.log_of(1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_outlives_a_second_wipe_and_a_leader_that_dies_between_its_two_entries() {
     let mut cluster = prepared();
     start_with_failpoint(&mut cluster, 1, "joint-membership");
