@@ -89,6 +89,9 @@ impl QueryCoord {
         let board = &self.serving.board;
         let count = || -> Result<usize, CallError> { Ok(released.left(&self.metastore.local_view()?, board)?) };
         let mut left = count()?;
+        if left > 0 {
+            self.serving.ask(move |state| state.await_target(collection)).await?;
+        }
         while left > 0 {
             let has_advanced = || !count().is_ok_and(|now| now >= left);
             if !board.wait(until(call, Some(limits::SERVING_CHANGE_WAIT)), has_advanced).await {

@@ -63,6 +63,17 @@ pub enum Change {
     Segments,
 }
 
+/// Returns the first version of a target from `least` on. These are even, because a new delegator is given the version
+/// before its target, and must not be taken for one that has switched.
+pub fn version_from(least: i64) -> i64 {
+    least.saturating_add(least % 2)
+}
+
+/// Whether a delegator that reports this version has ever switched to a target.
+pub fn is_switched_version(version: i64) -> bool {
+    version % 2 == 0
+}
+
 impl Target {
     /// Returns `None` if the start position of a log is still unknown.
     pub fn of(recovery: Recovery, partitions: Vec<i64>, version: i64) -> Option<Self> {

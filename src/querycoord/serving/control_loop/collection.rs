@@ -46,6 +46,8 @@ pub(super) struct Known {
     pub troubles: Troubles,
     /// The version of the last target for which callers wait: it changes the partitions, or was read for a call.
     awaited_version: i64,
+    /// The version of the last target that was read for a call.
+    read_version: i64,
     /// The data that the last plan puts on each worker.
     shares: Vec<(i64, Share)>,
     /// An operator's transfers, and when they expire.
@@ -71,6 +73,7 @@ impl Known {
             timer: LoadTimer::start(),
             troubles: Troubles::default(),
             awaited_version: 0,
+            read_version: 0,
             shares,
             pins,
             health,
@@ -213,8 +216,17 @@ impl LeaderState<'_> {
         self.known.get_mut(&id).into_iter().for_each(|known| known.handoff = HandoffDelay::Over);
         self.renew_at_once(id);
         let version = self.inputs(id)?.map(|(_, target)| target.version);
-        self.known.get_mut(&id).into_iter().zip(version).for_each(|(known, version)| known.awaited_version = version);
+        if let Some((known, version)) = self.known.get_mut(&id).zip(version) {
+            (known.awaited_version, known.read_version) = (version, version);
+        }
         Ok(version)
+    }
+
+    /// Notes that a caller waits for the present target, which an earlier leader may have changed for it.
+    pub fn await_target(&mut self, id: i64) {
+        let Some(known) = self.known.get_mut(&id) else { return };
+        known.awaited_version = known.target.as_ref().map_or(0, |target| target.version);
+        self.check_later(id);
     }
 
     /// Releases the data of a load that has ended. Returns whether another load may begin.
@@ -363,6 +375,7 @@ impl LeaderState<'_> {
             busy: &self.runs.busy(id),
             failing: &self.runs.failing_delegators(id),
             awaited_version: known.map_or(0, |known| known.awaited_version),
+            read_version: known.map_or(0, |known| known.read_version),
             is_overdue: known.is_some_and(|known| known.timer.is_overdue),
             pins: pins.unwrap_or(&Pins::default()),
             policy,

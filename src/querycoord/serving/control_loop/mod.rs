@@ -391,7 +391,7 @@ impl<'t> LeaderState<'t> {
     /// Returns a version that is greater than those of all nodes, because nodes ignore older versions.
     fn next_version(&mut self) -> i64 {
         let now = i64::try_from(Duration::from_millis(self.task.clock.wall_ms()).as_nanos()).unwrap_or(i64::MAX);
-        self.version = now.max(self.version.saturating_add(1));
+        self.version = super::target::version_from(now.max(self.version.saturating_add(2)));
         self.version
     }
 }

@@ -89,6 +89,8 @@ pub struct PlanInput<'s> {
     pub failing: &'s BTreeSet<i64>,
     /// Callers wait until no delegator searches a target before this version.
     pub awaited_version: i64,
+    /// The version of the last target that was read for a truncation or a refresh.
+    pub read_version: i64,
     /// Whether a load has waited so long that it does without the replicas that do not search it.
     pub is_overdue: bool,
     pub pins: &'s Pins,

@@ -5,7 +5,8 @@ use super::super::layout::Layout;
 use super::super::node_data::Delegator;
 use super::super::order::Order;
 use super::super::replica_nodes::ReplicaNodes;
-use super::{Planner, ReplicaShard};
+use super::super::target::is_switched_version;
+use super::{PlanInput, Planner, ReplicaShard};
 
 impl Planner<'_> {
     /// Notes what a replica cannot do for lack of nodes.
@@ -18,6 +19,16 @@ impl Planner<'_> {
         self.scene.is_overdue
             || self.stuck.contains(&nodes.replica)
             || nodes.streamers.iter().any(|node| self.scene.failing.contains(node))
+            || self.is_recovering(nodes)
+    }
+
+    /// Whether it answers no search because it loads again what the others have, as after the restart of a node.
+    fn is_recovering(&self, nodes: &ReplicaNodes) -> bool {
+        let PlanInput { recorded, target, .. } = self.scene;
+        let is_requested = recorded.target_version == 0 || recorded.waiting > 0;
+        let has_reported = nodes.streamers.iter().all(|node| !self.node(*node).unknown);
+        let answers = (0..target.channels.len()).all(|at| self.answering.contains(&(at, nodes.replica)));
+        !is_requested && has_reported && !answers
     }
 
     /// Whether another replica searches the target for this vchannel, and proxies are sent to it.
@@ -40,8 +51,10 @@ impl Planner<'_> {
         for (ReplicaShard { nodes, name, .. }, delegator, has_routes) in std::mem::take(&mut self.lagging) {
             let is_awaited = match delegator.shard.serviceable {
                 true => self.plan.is_loading || delegator.shard.target < scene.awaited_version,
-                // It may answer again. A successor reports the version before its target, and stays.
-                false => delegator.shard.target < scene.awaited_version - 1,
+                // It may answer again.
+                false if is_switched_version(delegator.shard.target) => delegator.shard.target < scene.awaited_version,
+                // It answers only after a switch, but may hold growing rows that were truncated since its start.
+                false => delegator.shard.target < scene.read_version - 1,
             };
             let is_unable = scene.failing.contains(&delegator.node) || (!has_routes && self.is_troubled(nodes));
             if is_awaited && is_unable && self.is_served_without(nodes.replica, name) {

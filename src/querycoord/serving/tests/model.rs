@@ -254,6 +254,7 @@ impl World {
             busy: &self.busy,
             failing: &BTreeSet::new(),
             awaited_version: 0,
+            read_version: 0,
             is_overdue: false,
             pins: &self.pins,
             policy: self.policy,

@@ -49,6 +49,25 @@ async fn partitions_come_and_go_while_a_replica_has_no_query_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn partitions_are_created_while_a_replica_loads_its_data_again() {
+    let mut bench = Bench::new().await;
+    bench.load_two_replicas().await;
+    until("both replicas search", || bench.is_loaded() && bench.answers() == [10, 10]).await;
+    bench.kill(3);
+    bench.nodes.stalled.lock().insert(5);
+    bench.start(5, false).await;
+    until("the new node loads", || bench.nodes.load_requests.lock().iter().any(|one| one.dst_node_id == 5)).await;
+    for name in ["first", "second"] {
+        bench.run(create_partition(NAME, name)).await;
+        let (collection_id, new) = (bench.collection.id, bench.partition(name));
+        bench.querycoord.wait_for_partition(&call(Duration::from_secs(20)), collection_id, new).await.unwrap();
+    }
+    bench.flush_into("second", SegmentLevel::L1, 1002, 5);
+    bench.nodes.stalled.lock().clear();
+    until("both search all rows", || bench.answers() == [15, 15]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_truncation_does_not_wait_for_a_replica_without_a_query_node() {
     let mut bench = Bench::new().await;
     bench.load_two_replicas().await;
