@@ -9,3 +9,5 @@ pub use roost_core::limits::*;
 pub const TASKS_RETRY: Duration = Duration::from_millis(500);
 /// Maximum time for a data node to connect and to answer. Milvus allows ten minutes, because it tries only once.
 pub const DATA_NODE_WAIT: Duration = Duration::from_secs(20);
+/// A task that is tried again counts as failing from this many failures on. A node that leaves causes one.
+pub(crate) const TASK_FAILURES_MIN: u32 = 3;

@@ -15,6 +15,7 @@ use roost_core::state::{TaskCommand, View};
 
 use super::calls::order_rest;
 use super::policy::manual::{Effect, ManualRequest, Room};
+use crate::limits::TASK_FAILURES_MIN;
 use crate::shared::Shared;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -81,7 +82,7 @@ fn request_of(deferred: &store::DeferredCompaction) -> ManualRequest {
 
 /// Whether a task keeps the request from a segment. A deferred request, with its id in `since`, waits only for older
 /// segments and their direct successors, so steady writes cannot delay it for ever. It also waits for the merges that
-/// have taken them meanwhile.
+/// have taken them meanwhile, but for no task that keeps failing.
 fn awaits_segments(
     view: &View<'_>,
     collection_id: i64,
@@ -105,7 +106,7 @@ fn awaits_segments(
                 None => !row.sorted && tasks.has_task(row.id, TaskKind::Sort)?,
             };
             let lacks_index = needs_indexes && settings.only_indexed && !covered.has(&row)?;
-            if is_replaced || (lacks_index && is_being_indexed(view, row.id)?) {
+            if (is_replaced && !keeps_failing(view, &row)?) || (lacks_index && is_being_indexed(view, row.id)?) {
                 return Ok(true);
             }
         }
@@ -113,9 +114,15 @@ fn awaits_segments(
     Ok(false)
 }
 
+fn keeps_failing(view: &View<'_>, segment: &store::Segment) -> io::Result<bool> {
+    Ok(view.tasks().failures_of_segment(segment)?.iter().any(|failure| failure.count >= TASK_FAILURES_MIN))
+}
+
 fn is_being_indexed(view: &View<'_>, segment_id: i64) -> io::Result<bool> {
     for index in view.tasks().indexes(segment_id)? {
-        if view.tasks().task(index.build_id)?.is_some() {
+        if let Some(task) = view.tasks().task(index.build_id)?
+            && view.tasks().failure_of_task(&task)?.is_none_or(|failure| failure.count < TASK_FAILURES_MIN)
+        {
             return Ok(true);
         }
     }

@@ -12,10 +12,9 @@ use roost_core::state::import::ImportView;
 use roost_raft::kv::Read;
 
 use super::tasks::{self, DataNodes};
+use crate::limits::TASK_FAILURES_MIN;
 use crate::{DataCoord, Finding};
 
-/// A task that is tried again counts from this many failures on. A node that leaves causes one.
-const FAILURES_MIN: u32 = 3;
 /// A task that has ended in failure counts for this time. The leader repeats a compaction sooner if it is still due.
 const RECENT_MS: u64 = 10 * 60 * 1000;
 /// Maximum number of problems of each kind in one answer.
@@ -50,7 +49,7 @@ impl DataCoord {
             if age_ms <= limit_ms || late.contains_key(&task.collection_id) {
                 continue;
             }
-            if view.tasks().failure_of_task(&task)?.is_none_or(|failure| failure.count < FAILURES_MIN) {
+            if view.tasks().failure_of_task(&task)?.is_none_or(|failure| failure.count < TASK_FAILURES_MIN) {
                 let what = format!("task {} ({})", task.id, tasks::kind(&task));
                 late.insert(task.collection_id, (what, age_ms, nodes.waits_for(view, &task)?));
             }
@@ -89,7 +88,7 @@ fn of_segments(view: &View<'_>) -> io::Result<Vec<Finding>> {
 
 fn is_failing(view: &View<'_>, failure: &store::TaskFailure) -> io::Result<bool> {
     Ok(match view.tasks().task(failure.task_id)? {
-        Some(task) => failure.count >= FAILURES_MIN && view.tasks().wanted(&task)?.is_some(),
+        Some(task) => failure.count >= TASK_FAILURES_MIN && view.tasks().wanted(&task)?.is_some(),
         None => view.clock_ms()?.saturating_sub(failure.at_ms) < RECENT_MS,
     })
 }
@@ -111,7 +110,7 @@ fn of_imports(read: &dyn Read) -> io::Result<Vec<Finding>> {
     let imports = ImportView::new(read);
     let mut problems = Vec::new();
     for id in imports.open()? {
-        if let Some(job) = imports.job(id)?.filter(|job| !job.has_ended() && job.failures >= FAILURES_MIN) {
+        if let Some(job) = imports.job(id)?.filter(|job| !job.has_ended() && job.failures >= TASK_FAILURES_MIN) {
             problems.push(Finding::ImportFails { job: id, reason: crate::import::reason(&job) });
         }
     }

@@ -30,7 +30,7 @@ fn ttl_of(collection: &str) -> AlterCollectionRequest {
 }
 
 impl Life {
-    async fn compaction_state(&mut self, compaction_id: i64) -> CompactionState {
+    pub async fn compaction_state(&mut self, compaction_id: i64) -> CompactionState {
         ask!(self, milvus.get_compaction_state(GetCompactionStateRequest { compaction_id })).state()
     }
 

@@ -3,9 +3,9 @@
 use std::fs;
 
 use prost::Message;
-use roost::pb::common::{KeyValuePair, Status};
+use roost::pb::common::{CompactionState, KeyValuePair, Status};
 use roost::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo};
-use roost::pb::milvus::{AddCollectionFieldRequest, CreateIndexRequest, DescribeIndexRequest};
+use roost::pb::milvus::{AddCollectionFieldRequest, CreateIndexRequest, DescribeIndexRequest, ManualCompactionRequest};
 use roost::pb::schema::{DataType, FieldSchema};
 use roost::pb::sim::{Knobs, Power};
 
@@ -191,4 +191,15 @@ async fn existing_segments_follow_added_fields() {
         assert_eq!(named, channel.flushed_segment_ids, "the file names the segments that are searched");
     }
     life.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_compaction_does_not_wait_for_sorts_that_keep_failing() {
+    let (mut life, _) = Life::with_failing_sorts(Vec::new()).await;
+    let request = ManualCompactionRequest { collection_id: life.collection_id, ..Default::default() };
+    let id = ask!(life, milvus.manual_compaction(request)).compaction_id;
+    eventually("the compaction ends", RECOVERY, async || {
+        (life.compaction_state(id).await == CompactionState::Completed).then_some(())
+    })
+    .await;
 }
