@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
+use roost::pb::etcd::api::request_op::Request;
+use roost::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use tonic::Code;
 
 use crate::support::etcd::{EtcdClient, RealEtcd, enabled};
@@ -165,4 +167,20 @@ async fn an_undone_export_finds_the_segments_that_milvus_has_written() {
     write_segment(store.path(), 1);
     cluster.ctl(&["--yes", "export", "undo"]).await.ok();
     soon("the segment has a key", async || segments(&etcd).await.filter(|found| *found == [0, 1])).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn woodpecker_numbers_the_logs_of_a_new_cluster_behind_those_of_an_earlier_one() {
+    let cluster = Cluster::start_with(1, enabled()).await;
+    let mut etcd = EtcdClient::new(&cluster.at(1).client);
+    etcd.serves().await;
+    let put = |name| {
+        let put = PutRequest { key: format!("by-dev/wal/{name}").into(), value: b"0".into(), ..Default::default() };
+        RequestOp { request: Some(Request::RequestPut(put)) }
+    };
+    let success = ["instance", "version", "logidgen", "quorumidgen"].map(put).into();
+    let began_ms = UNIX_EPOCH.elapsed().unwrap().as_millis();
+    etcd.kv.txn(TxnRequest { success, ..Default::default() }).await.unwrap();
+    let counter = String::from_utf8(etcd.get(LOG_IDS).await.unwrap().unwrap().value).unwrap();
+    assert!(counter.parse::<u128>().unwrap() >= began_ms, "{counter}");
 }

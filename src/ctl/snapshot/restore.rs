@@ -100,6 +100,9 @@ fn entry(listed: &config::Member) -> (u64, Member) {
     (listed.id, Member { peer, client, internal })
 }
 
+const LATER_CHANGES: &str = "Collections and partitions that are newer than the restored state lose their rows, and \
+                             collections that were dropped since then may lose their unflushed writes.";
+
 impl Target {
     /// Refuses a running node, and asks before data is replaced.
     pub fn confirm(&self, context: &Context) -> Result<(), Failure> {
@@ -107,7 +110,9 @@ impl Target {
         data_dir::check_unused(dir).map_err(|error| self.failed(&error))?;
         match data_dir::has_data(dir) {
             true => {
-                confirm(context.yes, &format!("{} contains data. Replace it with the restored node?", dir.display()))
+                let question =
+                    format!("{} contains data. {LATER_CHANGES} Replace it with the restored node?", dir.display());
+                confirm(context.yes, &question)
             }
             false => Ok(()),
         }

@@ -24,6 +24,7 @@ use roost_core::pb::etcd::api::request_op::Request;
 use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
+use roost_core::state::undrop::UndropView;
 use roost_core::state::{Command, LOGICAL_BITS, Reply, quarantine};
 
 use self::woodpecker::{Log, StoredSegments, WalLoss};
@@ -82,6 +83,10 @@ impl QuarantineTask {
 
     /// Returns the writes that make the keys agree with the files, and the description of what they give up.
     async fn plan(&self, leader: &Leader) -> Result<(Vec<PutRequest>, String), CallError> {
+        // A node would give up the vchannels that it replays and that no collection has.
+        if UndropView::new(leader.view()?.as_ref()).is_any_returning()? {
+            return Err(unavailable("an undrop is still running".to_owned()));
+        }
         let logs = woodpecker::logs(leader.view()?.as_ref())?;
         let (store, stored) = match self.stored_segments(&logs).await {
             Ok(found) => found.unzip(),
@@ -195,7 +200,8 @@ pub enum RestoreFinding {
     #[error(
         "collections that were dropped after the backup, or partitions of them, take no writes: {0}; \
          flush each, then run `roostctl collection drop NAME` and `roostctl collection undrop NAME`; \
-         if the flush fails, copy its rows into a new collection instead, because an undrop keeps only flushed writes"
+         if the flush fails, copy its rows into a new collection at once instead: an undrop keeps only flushed writes, \
+         and queries lose the others at its next load"
     )]
     ClosedChannels(String),
 }

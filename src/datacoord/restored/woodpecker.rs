@@ -203,7 +203,9 @@ impl Log {
         if self.is_on_servers() {
             return skip(WalLoss::Service);
         }
-        let (Some(&oldest), Some(&newest)) = (stored.first(), stored.last()) else { return skip(WalLoss::Invisible) };
+        // Retention goes by keys, so it leaves the files of segments that an earlier restore has skipped.
+        let oldest = stored.iter().find(|number| **number > known || self.segments.contains_key(number));
+        let (Some(&oldest), Some(&newest)) = (oldest, stored.last()) else { return skip(WalLoss::Invisible) };
         let deleted = self.segments.range(..oldest);
         let mut puts: Vec<_> = deleted.clone().filter_map(|(number, value)| self.truncated(*number, value)).collect();
         if oldest > known.max(0) {
@@ -275,6 +277,7 @@ mod tests {
         assert_eq!(written(&[4, 5], 3, EMBEDDED), expired(&[(3, TRUNCATED), (5, ACTIVE)]));
         assert_eq!(written(&[5, 6], 4, EMBEDDED), expired(&[(3, TRUNCATED), (4, TRUNCATED), (6, TRUNCATED)]));
         assert_eq!(written(&[8, 9], 4, EMBEDDED), expired(&[(3, TRUNCATED), (4, TRUNCATED), (9, TRUNCATED)]));
+        assert_eq!(written(&[1, 8, 9], 4, EMBEDDED), expired(&[(3, TRUNCATED), (4, TRUNCATED), (9, TRUNCATED)]));
         let behind = |last: i64, loss| (vec![(last + SEGMENT_MARGIN + 7, TRUNCATED)], Some(loss));
         assert_eq!(written(&[], 3, EMBEDDED), behind(4, WalLoss::Invisible));
         assert_eq!(written(&[3, 4, 5], 3, "woodpecker-0:18080"), behind(5, WalLoss::Service));

@@ -2,6 +2,7 @@
 //! and Election, which are built from its operations.
 
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use prost::Message;
 use roost_core::cluster::call::Call;
@@ -10,7 +11,7 @@ use roost_core::cluster::replica::Replica;
 use roost_core::pb::etcd::api;
 use roost_core::pb::etcd::api::request_op::Request as Op;
 use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, QueryError};
-use roost_core::state::{Command, Reply, quarantine};
+use roost_core::state::{Command, Reply, quarantine, woodpecker};
 use roost_raft::kv::Read;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -61,6 +62,14 @@ impl Reach {
     }
 }
 
+/// Woodpecker names a log's folder by its id, and counts from 0 whenever it has no keys. A cluster that has lost its
+/// disks would so overwrite the WAL that its restore needs.
+fn begin_log_ids_at_the_time(request: &mut api::TxnRequest) {
+    if let Some(put) = woodpecker::first_log_id(request) {
+        put.value = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().to_string().into_bytes();
+    }
+}
+
 impl Keyspace {
     /// `budget_bytes` is the size of the [budget](crate::budget), which a reply must fit.
     pub fn new(replica: Arc<dyn Replica>, relay: Arc<Relay>, headers: Headers, budget_bytes: usize) -> Self {
@@ -106,9 +115,10 @@ impl Keyspace {
     }
 
     /// Executes a transaction. One that cannot change anything is read here and never reaches the log.
-    pub async fn txn(&self, call: &Call, request: api::TxnRequest) -> Result<api::TxnResponse, Status> {
+    pub async fn txn(&self, call: &Call, mut request: api::TxnRequest) -> Result<api::TxnResponse, Status> {
         validate::txn(&request)?;
         self.check_quarantine_in(&request)?;
+        begin_log_ids_at_the_time(&mut request);
         let mut response: api::TxnResponse = match keyspace::reads_only(&request) {
             true => {
                 let (barrier, reach) = (!all_serializable(&request), Reach::of_many(reads_many(&request)));
@@ -207,7 +217,7 @@ impl Keyspace {
     }
 
     /// Rejects a change of the logs' keys while a restored cluster is in quarantine. A node that lags only rejects for
-    /// longer, because the quarantine is in the first state of the cluster and never begins again.
+    /// longer, because the quarantine of a restore is in the first state of the cluster.
     fn check_quarantine(&self, key: &[u8]) -> Result<(), Status> {
         if !quarantine::may_cover(key) {
             return Ok(());

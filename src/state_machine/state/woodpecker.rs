@@ -8,6 +8,8 @@ use std::ops::{Bound, ControlFlow};
 use roost_raft::kv::{KeyRange, Read, Space};
 
 use super::{keyspace, pchannel};
+use crate::pb::etcd::api::request_op::Request;
+use crate::pb::etcd::api::{PutRequest, TxnRequest};
 
 /// The first apply version that notices logs under another prefix than the default.
 pub(super) const ANY_PREFIX_SINCE: u32 = 11;
@@ -30,6 +32,17 @@ const ENTRIES: [&str; 12] = [
     "readers",
     "version",
 ];
+
+/// Returns the write of the first log id, if this is the transaction with which Woodpecker creates its keys.
+pub fn first_log_id(txn: &mut TxnRequest) -> Option<&mut PutRequest> {
+    let [_instance, _version, logs, quorums] = txn.success.as_mut_slice() else { return None };
+    let (Some(Request::RequestPut(logs)), Some(Request::RequestPut(quorums))) = (&mut logs.request, &quorums.request)
+    else {
+        return None;
+    };
+    let folder = logs.key.strip_suffix(COUNTER.as_bytes())?;
+    (quorums.key.strip_prefix(folder)? == b"quorumidgen" && logs.value == b"0").then_some(logs)
+}
 
 /// Returns the folders that are Woodpecker's by their names.
 pub fn usual_folders(root_path: &str) -> BTreeSet<String> {

@@ -17,7 +17,7 @@ mod lock;
 pub mod message;
 pub(super) mod outbox;
 mod replicate;
-mod start;
+pub(super) mod start;
 mod task;
 
 use std::io;

@@ -8,7 +8,7 @@ use std::io;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use roost_raft::kv::Read;
+use roost_raft::kv::{Read, Txn};
 
 use super::message::pchannel_of;
 use crate::pb::common::{MessageId, WalName};
@@ -45,6 +45,15 @@ pub(super) fn record(
     segment::begin_channel(ctx.txn, &start)?;
     row.start_positions.push(start);
     Ok(true)
+}
+
+/// Lets a vchannel begin where its WAL will be replayed from. The old cluster may have finished an undrop that the
+/// backup has only begun, so rows may precede the creation that this cluster sends.
+pub(in crate::state) fn begin_before_replay(txn: &mut Txn<'_>, vchannel: &str, oldest_row_ts: u64) -> io::Result<()> {
+    let root = worker::root(txn)?.unwrap_or_default();
+    let recovered = pchannel::recovery_checkpoint(txn, &root, pchannel_of(vchannel))?.unwrap_or_default();
+    let start = recovered.message_id.and_then(|id| position(vchannel, &id, recovered.time_tick.max(oldest_row_ts)));
+    start.map_or(Ok(()), |start| segment::begin_channel(txn, &start))
 }
 
 /// Whether a node has opened the log since the collection was created.

@@ -11,7 +11,7 @@ use crate::state::context::{CommandContext, Refusal};
 use crate::state::event::Event;
 use crate::state::limits::{Limits, MAX_INDEXES, scaled};
 use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS, INDEXES, PARTITION_NAMES, PARTITIONS};
-use crate::state::{channel, database, file_resource, partition, totals};
+use crate::state::{broadcast, channel, database, file_resource, orphan, partition, quarantine, totals};
 
 /// Checks the name and counts the collection against all limits. Returns the id of its database.
 pub(super) fn claim(
@@ -60,6 +60,11 @@ pub(super) fn publish(
     collection.database_id = database_id;
     collection.updated_ts = collection.updated_ts.max(row.returned_ts);
     channel::occupy(ctx.txn, &collection.pchannels)?;
+    if ctx.apply_version >= orphan::SINCE && quarantine::length(ctx.txn)?.is_some() {
+        for vchannel in &collection.vchannels {
+            broadcast::start::begin_before_replay(ctx.txn, vchannel, row.returned_ts)?;
+        }
+    }
     revision::save(ctx, &mut collection);
     DEFINITIONS.delete(ctx.txn, &collection_id);
     COLLECTION_NAMES.put(ctx.txn, &(database_id, name.clone()), &store::Reference { id: collection_id });

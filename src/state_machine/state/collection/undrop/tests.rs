@@ -425,3 +425,31 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
     assert_eq!(shelf.collection().unwrap().pchannels, [pchannel_name(7), pchannel_name(8)]);
     assert_eq!(orphan::fate(&shelf.world.tables, &orphans[7]).unwrap(), OrphanFate::Forget);
 }
+
+#[test]
+fn an_undrop_that_a_restored_backup_has_begun_starts_before_the_replay() {
+    use crate::pb::common::{MessageId, WalName};
+    use crate::pb::etcd::api::PutRequest;
+    use prost::Message;
+
+    let mut shelf = Shelf::new();
+    shelf.put_indexed(5000..5000 + i64::try_from(2 * ERASED_ROWS).unwrap());
+    shelf.drop_as("books");
+    shelf.undrop("books");
+    assert!(UndropView::new(&shelf.world.tables).is_any_returning().unwrap());
+    shelf.edit(|txn| {
+        let message_id = Some(MessageId { id: "17".into(), wal_name: WalName::Test.into() });
+        let value = pchannel::RecoveryCheckpoint { message_id, time_tick: TS }.encode_to_vec();
+        let key = |number| format!("/meta/streamingnode-meta/wal/{}/consume-checkpoint", pchannel_name(number));
+        let keys = (0..PCHANNELS).map(key).chain(["woodpecker/logs/a".to_owned()]);
+        let puts = keys.map(|key| PutRequest { key: key.into(), value: value.clone(), ..Default::default() });
+        keyspace::put_all(txn, &mut Vec::new(), 0, puts.collect()).unwrap();
+        quarantine::begin(txn).unwrap();
+    });
+    shelf.tend(START_MS);
+    assert!(!UndropView::new(&shelf.world.tables).is_any_returning().unwrap());
+    for vchannel in shelf.collection().unwrap().vchannels {
+        let start = shelf.world.view().segments().checkpoint(&vchannel).unwrap().unwrap();
+        assert_eq!((start.msg_id, start.timestamp), (b"17".to_vec(), TS + 99));
+    }
+}

@@ -52,6 +52,13 @@ impl<'a> UndropView<'a> {
         Ok(kept)
     }
 
+    /// Whether an undrop has chosen its vchannels, and has not published them yet.
+    pub fn is_any_returning(&self) -> io::Result<bool> {
+        let mut found = false;
+        DROPPED.for_each(self.read, &(), |_, row| found |= row.state() == store::DroppedState::Returning)?;
+        Ok(found)
+    }
+
     /// Returns the collections in any state that were dropped under this name.
     pub fn named(&self, database: &str, name: &str) -> io::Result<Vec<store::DroppedCollection>> {
         let mut found = Vec::new();
