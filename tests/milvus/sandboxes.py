@@ -5,7 +5,7 @@ import shlex
 import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from processes import Process, answers
@@ -55,29 +55,41 @@ class Sandboxes:
 
     def start(self, name: str, service: Service) -> Process:
         self._connect(name)
-        root = self._home / name / "root"
-        for folder in PRIVATE_FOLDERS:
-            (root / folder).mkdir(parents=True)
-        shared = [folder for folder in Path("/").iterdir() if folder.is_dir() and folder.name not in PRIVATE_FOLDERS]
-        mounts = {str(folder): folder for folder in shared} | {"/etc/hosts": self._hosts} | service.mounts
-        script = [mounting(source, root / target.lstrip("/")) for target, source in mounts.items()]
-        script.append(f"hostname {name}")
-        entering = ["exec", "unshare", f"--root={root}", f"--wd={service.working_folder}"]
-        script.append(shlex.join([*entering, *service.command]))
-        command = [*in_network_of(name), "unshare", "--mount", "--uts", "sh", "-ec", "\n".join(script)]
         address = self.addresses[name]
-        process = Process(root.parent, command, service.environment, lambda: answers(*service.probe, address))
+        command = self._command(name, service)
+        process = Process(self._home / name, command, service.environment, lambda: answers(*service.probe, address))
         self._stack.callback(process.kill)
         self.processes[name] = process
         self._services[name] = service
         return process
 
     def execute(self, name: str, *command: str) -> subprocess.CompletedProcess[str]:
-        inside = ["nsenter", f"--target={self.processes[name].pid}", "--net", "--mount", "--root", "--wd", *command]
-        environment = {"PATH": os.environ["PATH"]} | self._services[name].environment
+        """As `docker compose exec` does, or `docker compose run` if the service is stopped."""
+        process, service = self.processes[name], self._services[name]
+        if process.running:
+            inside = ["nsenter", f"--target={process.pid}", "--net", "--mount", "--root", "--wd", *command]
+        else:
+            inside = self._command(name, replace(service, command=command))
+        environment = {"PATH": os.environ["PATH"]} | service.environment
         return subprocess.run(
             inside, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
         )
+
+    def root(self, name: str) -> Path:
+        """Returns the folder with the files that belong to the container itself."""
+        return self._home / name / "root"
+
+    def _command(self, name: str, service: Service) -> list[str]:
+        root = self.root(name)
+        for folder in PRIVATE_FOLDERS:
+            (root / folder).mkdir(parents=True, exist_ok=True)
+        shared = [folder for folder in Path("/").iterdir() if folder.is_dir() and folder.name not in PRIVATE_FOLDERS]
+        mounts = {str(folder): folder for folder in shared} | {"/etc/hosts": self._hosts} | service.mounts
+        script = [mounting(source, root / target.lstrip("/")) for target, source in mounts.items()]
+        script.append(f"hostname {name}")
+        entering = ["exec", "unshare", f"--root={root}", f"--wd={service.working_folder}"]
+        script.append(shlex.join([*entering, *service.command]))
+        return [*in_network_of(name), "unshare", "--mount", "--uts", "sh", "-ec", "\n".join(script)]
 
     def _connect(self, name: str) -> None:
         address = self.addresses[name] = f"{SUBNET}.{len(self.addresses) + 2}"

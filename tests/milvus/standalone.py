@@ -18,6 +18,7 @@ from sandboxes import Sandboxes, Service
 
 CHECKOUT = Path(__file__).parents[2]
 DEPLOY = CHECKOUT / "scripts/deploy"
+SERVICES = ("roost", "milvus", "datanode")
 HEALTH = (9091, "/healthz")
 ETCD_HEALTH = (2379, "/health")
 # Roost must take these from the user's file.
@@ -46,18 +47,19 @@ class Standalone:
         self.home = home
         self.sandboxes = Sandboxes(home, stack)
         self.folder = home / "installation"
+        self.roost_settings = ROOST_COLLECTS
         self._milvus = milvus
-        for folder in ("roost", "volumes/milvus", "volumes/minio", "volumes/roost"):
+        for folder in ("roost", "volumes/milvus/data", "volumes/minio", "volumes/roost"):
             (self.folder / folder).mkdir(parents=True)
         (self.folder / "user.yaml").write_text(USER_YAML)
         shutil.copyfile(DEPLOY / "standalone.yaml", self.folder / "roost/compose.yaml")
         shutil.copytree(milvus.configs, home / "configs")
         (home / "configs/embedEtcd.yaml").write_text(ETCD_YAML)
 
-    def from_manual(self, pattern: str) -> str:
+    def from_manual(self, pattern: str, page_name: str = "migration.md") -> str:
         """Returns the one command for this kind that has the pattern."""
-        page = (CHECKOUT / "docs/migration.md").read_text()
-        section = page.split("\n## A standalone Milvus\n")[1].split("\n## ")[0]
+        page = (CHECKOUT / "docs" / page_name).read_text()
+        section = page.split("## A standalone Milvus\n")[1].split("\n## ")[0]
         lines = "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)).splitlines()
         commands = (line.partition(" # ") for line in lines if re.search(pattern, line))
         [command] = [command for command, _, kind in commands if kind in ("", self.kind)]
@@ -65,6 +67,28 @@ class Standalone:
 
     def follow_manual(self, pattern: str) -> None:
         subprocess.run(["sh", "-ec", self.from_manual(pattern)], cwd=self.folder / "roost", check=True)
+
+    def write_variables(self) -> None:
+        for pattern in ("for name in", "MILVUS_VERSION", ">milvus.env"):
+            self.follow_manual(pattern)
+
+    def copy_indexes_out(self) -> None:
+        """Imitates the manual's `docker cp`."""
+        for folder in ("index_files", "text_log"):
+            *_, source, target = self.from_manual(f"docker cp .*{folder}").split()
+            inside = self.sandboxes.root("embedded") / source.removeprefix("milvus-standalone:/")
+            if inside.exists():
+                shutil.copytree(inside, self.folder / "roost" / target / folder, dirs_exist_ok=True)
+
+    def kill_services(self) -> None:
+        for process in (self.sandboxes.processes[name] for name in SERVICES):
+            assert process.running, f"see {process.log}"
+            process.kill()
+
+    def restart_services(self) -> None:
+        for process in (self.sandboxes.processes[name] for name in SERVICES):
+            process.start()
+            process.wait_until_ready()
 
     def start(self) -> None:
         if self.kind == "Compose":
@@ -135,7 +159,7 @@ class Standalone:
         mounts["/etc/roost/roost.yaml"] = DEPLOY / "image/roost.yaml"
         # An unoptimised build needs larger stacks.
         build = {"PATH": f"{place('BIN_DIR')}:{os.environ['PATH']}", "RUST_MIN_STACK": "16777216"}
-        variables = build | ROOST_COLLECTS | service["environment"]
+        variables = build | self.roost_settings | service["environment"]
         command = image["Entrypoint"] + image["Cmd"]
         return self.sandboxes.start(name, Service(command, (9091, "/readyz"), variables, mounts))
 

@@ -1,12 +1,8 @@
 """The disk of Roost's leader fails under inserts and strong counts. Milvus must move to the next leader in time."""
 
-import itertools
 import struct
 import subprocess
-import threading
-import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -16,8 +12,7 @@ from life import WAITING
 from local_cluster import CHECKOUT
 from processes import eventually
 from pymilvus import MilvusClient
-from table import NAME
-from traffic import CALL_SECONDS, FAILURES, Traffic, assert_nothing_is_lost
+from traffic import Counts, Traffic, assert_nothing_is_lost
 
 pytestmark = pytest.mark.real_nodes
 
@@ -60,46 +55,6 @@ def set_disk(cluster: UnderRoost, tmp_path: Path) -> Iterator[SetFlag]:
         roost.kill(FAILING)
     roost.command("up")
     cluster.wait_for_proxy()
-
-
-class Counts:
-    """Strong counts beside the traffic. Each follows a new insert, and must find all that was acknowledged before."""
-
-    def __init__(self, traffic: Traffic) -> None:
-        self.times: list[float] = []
-        self.hidden_rows = 0
-        self._traffic = traffic
-        self._stop = threading.Event()
-
-    @contextmanager
-    def running(self) -> Iterator[None]:
-        thread = threading.Thread(target=self._count)
-        thread.start()
-        try:
-            yield
-        finally:
-            self._stop.set()
-            thread.join()
-
-    def wait_for(self, rounds: int) -> None:
-        wanted = len(self.times) + rounds
-        eventually("inserts and counts succeed", lambda: len(self.times) >= wanted)
-
-    def longest_pause(self) -> float:
-        return max(later - earlier for earlier, later in itertools.pairwise(self.times))
-
-    def _count(self) -> None:
-        counted = 0
-        while not self._stop.wait(0.02):
-            if (acknowledged := len(self._traffic.acknowledged)) == counted:
-                continue
-            with suppress(*FAILURES):
-                rows = self._traffic.client.query(
-                    NAME, output_fields=["count(*)"], consistency_level="Strong", timeout=CALL_SECONDS
-                )
-                self.hidden_rows = max(self.hidden_rows, acknowledged - rows[0]["count(*)"])
-                self.times.append(time.monotonic())
-                counted = acknowledged
 
 
 def assert_milvus_goes_on(cluster: UnderRoost, begin_trouble: Callable[[], None]) -> None:

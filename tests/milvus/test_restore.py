@@ -2,10 +2,12 @@
 
 import json
 import os
+import shutil
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ import pytest
 import servers
 import table
 from books import STRONG
+from busy_backup import BusyBackup
 from deployment import ROLES, Milvus, UnderRoost, under_roost
 from life import WAITING, compact
 from local_cluster import NODES
@@ -37,6 +40,8 @@ def cluster(milvus: Milvus, tmp_path: Path, request: pytest.FixtureRequest) -> I
     # As shipped, Woodpecker begins a new segment every 10 minutes.
     variables = {"WOODPECKER_CLIENT_SEGMENTROLLINGPOLICY_MAXINTERVAL": "5s"}
     if getattr(request, "param", "s3") == "local":
+        if milvus.log != "woodpecker":
+            pytest.skip("only Woodpecker keeps its WAL in the store")
         (tmp_path / "store").mkdir()
         settings["ROOST_BACKUP_URL"] = "store"
         variables |= {
@@ -207,26 +212,34 @@ def test_a_collection_that_was_dropped_after_the_backup(cluster: UnderRoost) -> 
     assert_rows(client, set(range(200)))
 
 
+def test_a_backup_amid_changes_and_undrops(cluster: UnderRoost) -> None:
+    """test_standalone_restore.py does the same with a local store."""
+    backup = BusyBackup(cluster.client(), partial(ctl, cluster))
+    backup.take(partial(wait_for_new_log_segments, cluster))
+    restore(cluster, "backup", "restore")
+    backup.assert_restored(restart_milvus(cluster))
+
+
 @on_both_stores
-def test_the_wal_after_the_backup_is_replayed(cluster: UnderRoost) -> None:
+@pytest.mark.skipif("config.option.log != 'woodpecker'", reason="only Woodpecker numbers its files by Roost's keys")
+def test_an_empty_cluster_has_run_before_the_restore(cluster: UnderRoost) -> None:
     client = cluster.client()
     table.create(client, shards=SHARDS)
     table.load(client)
-    write_and_flush(client, range(100))
     ctl(cluster, "backup", "now")
-    later = Traffic(client, first_key=10**6)
-    with later.running():
-        wait_for_new_log_segments(cluster)
-        later.wait_for_progress()
-    client.delete(NAME, filter="id < 30", **WAITING)
+    # Only the WAL has these.
+    table.insert(client, range(100))
+
+    for process in cluster.nodes:
+        process.kill()
+    for node in NODES:
+        cluster.roost.kill(node)
+        shutil.rmtree(cluster.roost.config(node).parent / "data")
+    cluster.roost.command("up")
+    table.create(restart_milvus(cluster), shards=16)
 
     restore(cluster, "backup", "restore")
-    client = restart_milvus(cluster)
-    table.insert(client, range(100, 200))
-    found = keys_once_served(client)
-    assert later.acknowledged <= found - set(range(200)) <= later.sent
-    assert found & set(range(200)) == set(range(30, 200))
-    assert_rows(client, found)
+    assert_rows(restart_milvus(cluster), set(range(100)))
 
 
 @on_both_stores

@@ -41,13 +41,13 @@ def assert_rocksmq_is_refused(standalone: Standalone, *dry_run: str) -> None:
 
 
 def prepare(standalone: Standalone) -> None:
-    for pattern in ("for name in", "MILVUS_VERSION", ">milvus.env"):
-        standalone.follow_manual(pattern)
+    standalone.write_variables()
     assert standalone.compose_up() == ["roost"]
     if standalone.kind == "script":
         # An embedded etcd has no key that names the WAL.
         assert_rocksmq_is_refused(standalone, "import", "milvus", "--etcd", "embedded:2379", "--dry-run")
         standalone.stop("embedded")
+        standalone.copy_indexes_out()
         assert standalone.compose_up("standalone") == ["etcd", "standalone"]
 
 
@@ -86,16 +86,6 @@ def compact_and_collect(standalone: Standalone, tenants: Tenants) -> None:
     eventually("Roost deletes garbage", is_collected)
 
 
-def restart_all(standalone: Standalone) -> None:
-    processes = [standalone.sandboxes.processes[name] for name in ("roost", "milvus", "datanode")]
-    for process in processes:
-        assert process.running, f"see {process.log}"
-        process.kill()
-    for process in processes:
-        process.start()
-        process.wait_until_ready()
-
-
 def test_a_standalone_moves(standalone: Standalone) -> None:
     standalone.start()
     tenants = Tenants(standalone)
@@ -118,6 +108,7 @@ def test_a_standalone_moves(standalone: Standalone) -> None:
 
     compact_and_collect(standalone, tenants)
     tenants.write()
-    restart_all(standalone)
+    standalone.kill_services()
+    standalone.restart_services()
     assert_rows_once_loaded(standalone, tenants)
     assert standalone.ctl("doctor")["findings"] == []

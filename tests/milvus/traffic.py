@@ -1,7 +1,8 @@
-"""Inserts and flushes that go on during an outage, and the check that no acknowledged row is lost."""
+"""Inserts, flushes and counts that go on during an outage, and the check that no acknowledged row is lost."""
 
 import itertools
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TypeVar
@@ -65,6 +66,47 @@ class Traffic:
             with suppress(*FAILURES):
                 self.client.flush(NAME, timeout=CALL_SECONDS)
                 self.flushes += 1
+
+
+class Counts:
+    """Strong counts beside the traffic. Each follows a new insert, and must find all that was acknowledged before."""
+
+    def __init__(self, traffic: Traffic, other_rows: int = 0) -> None:
+        self.times: list[float] = []
+        self.hidden_rows = 0
+        self._traffic = traffic
+        self._other_rows = other_rows
+        self._stop = threading.Event()
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        thread = threading.Thread(target=self._count)
+        thread.start()
+        try:
+            yield
+        finally:
+            self._stop.set()
+            thread.join()
+
+    def wait_for(self, rounds: int) -> None:
+        wanted = len(self.times) + rounds
+        eventually("inserts and counts succeed", lambda: len(self.times) >= wanted)
+
+    def longest_pause(self) -> float:
+        return max(later - earlier for earlier, later in itertools.pairwise(self.times))
+
+    def _count(self) -> None:
+        counted = 0
+        while not self._stop.wait(0.02):
+            if (acknowledged := len(self._traffic.acknowledged)) == counted:
+                continue
+            with suppress(*FAILURES):
+                rows = self._traffic.client.query(
+                    NAME, output_fields=["count(*)"], consistency_level="Strong", timeout=CALL_SECONDS
+                )
+                self.hidden_rows = max(self.hidden_rows, self._other_rows + acknowledged - rows[0]["count(*)"])
+                self.times.append(time.monotonic())
+                counted = acknowledged
 
 
 def once_served(read: Callable[[], Answer]) -> Answer:
