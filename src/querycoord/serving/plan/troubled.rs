@@ -16,19 +16,34 @@ impl Planner<'_> {
     }
 
     pub(super) fn is_troubled(&self, nodes: &ReplicaNodes) -> bool {
+        self.is_blocked(nodes) || (0..self.scene.target.channels.len()).any(|at| self.is_recovering(nodes, at))
+    }
+
+    fn is_blocked(&self, nodes: &ReplicaNodes) -> bool {
         self.scene.is_overdue
             || self.stuck.contains(&nodes.replica)
             || nodes.streamers.iter().any(|node| self.scene.failing.contains(node))
-            || self.is_recovering(nodes)
     }
 
-    /// Whether it answers no search because it loads again what the others have, as after the restart of a node.
-    fn is_recovering(&self, nodes: &ReplicaNodes) -> bool {
-        let PlanInput { recorded, target, .. } = self.scene;
+    /// Whether it answers no search of a vchannel because it loads what the others have, as after a node's restart.
+    fn is_recovering(&self, nodes: &ReplicaNodes, at: usize) -> bool {
+        let recorded = self.scene.recorded;
         let is_requested = recorded.target_version == 0 || recorded.waiting > 0;
         let has_reported = nodes.streamers.iter().all(|node| !self.node(*node).unknown);
-        let answers = (0..target.channels.len()).all(|at| self.answering.contains(&(at, nodes.replica)));
-        !is_requested && has_reported && !answers
+        !is_requested && has_reported && !self.answering.contains(&(at, nodes.replica))
+    }
+
+    /// Whether a caller waits for this delegator to leave its old target.
+    fn is_awaited(&self, name: &str, delegator: &Delegator) -> bool {
+        let PlanInput { awaited_version, read_version, target, .. } = *self.scene;
+        let shard = &delegator.shard;
+        if shard.serviceable || is_switched_version(shard.target) {
+            return shard.target < awaited_version || (shard.serviceable && self.plan.is_loading);
+        }
+        // It answers only after a switch. But it may hold rows that were truncated or released since its start.
+        let is_wanted = |segment| target.channels.get(name).is_some_and(|channel| channel.sealed.contains_key(segment));
+        let started_with = shard.target.saturating_add(1);
+        started_with < read_version || (started_with < awaited_version && !shard.routes.keys().all(is_wanted))
     }
 
     /// Whether another replica searches the target for this vchannel, and proxies are sent to it.
@@ -47,17 +62,10 @@ impl Planner<'_> {
     /// A delegator with an old target silently misses the rows of a new partition, and finds those of a released one.
     /// Only its end keeps it from a proxy with old shard leaders. Its successor answers once it has the target.
     pub(super) fn stop_lagging(&mut self) {
-        let scene = self.scene;
-        for (ReplicaShard { nodes, name, .. }, delegator, has_routes) in std::mem::take(&mut self.lagging) {
-            let is_awaited = match delegator.shard.serviceable {
-                true => self.plan.is_loading || delegator.shard.target < scene.awaited_version,
-                // It may answer again.
-                false if is_switched_version(delegator.shard.target) => delegator.shard.target < scene.awaited_version,
-                // It answers only after a switch, but may hold growing rows that were truncated since its start.
-                false => delegator.shard.target < scene.read_version - 1,
-            };
-            let is_unable = scene.failing.contains(&delegator.node) || (!has_routes && self.is_troubled(nodes));
-            if is_awaited && is_unable && self.is_served_without(nodes.replica, name) {
+        for (ReplicaShard { nodes, name, at, .. }, delegator, has_routes) in std::mem::take(&mut self.lagging) {
+            let is_late = !has_routes && (self.is_blocked(nodes) || self.is_recovering(nodes, at));
+            let is_unable = is_late || self.scene.failing.contains(&delegator.node);
+            if is_unable && self.is_awaited(name, delegator) && self.is_served_without(nodes.replica, name) {
                 let stop = Order::Unwatch { channel: name.to_owned(), node: delegator.node };
                 self.plan.orders.retain(|order| order.key() != stop.key());
                 self.order(stop);

@@ -48,6 +48,8 @@ pub struct Nodes {
     pub huge: Mutex<BTreeSet<i64>>,
     /// Workers whose loads do not end while they are listed.
     pub stalled: Mutex<BTreeSet<i64>>,
+    /// Segments that do not fit one worker, each after that worker.
+    pub too_large_for: Mutex<BTreeSet<(i64, i64)>>,
     /// For each switch, the timestamp before which the delegator may forget deletes.
     pub deletes_kept_from: Mutex<Vec<u64>>,
 }
@@ -325,7 +327,9 @@ impl QueryNode for Node {
         if self.nodes.broken.lock().contains(&info.segment_id) {
             return Ok(Response::new(refused(2000, "the file is damaged")));
         }
-        if self.nodes.huge.lock().contains(&info.segment_id) {
+        if self.nodes.huge.lock().contains(&info.segment_id)
+            || self.nodes.too_large_for.lock().contains(&(target, info.segment_id))
+        {
             return Ok(Response::new(refused(3, "memory limit exceeded")));
         }
         // These nodes have turned statistics off.

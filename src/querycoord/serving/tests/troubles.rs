@@ -68,6 +68,22 @@ async fn partitions_are_created_while_a_replica_loads_its_data_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_has_never_searched_gives_up_a_released_partition() {
+    let mut bench = Bench::new().await;
+    bench.run(create_partition(NAME, "large")).await;
+    bench.flush_into("large", SegmentLevel::L1, 1002, 5);
+    bench.nodes.too_large_for.lock().insert((3, 1002));
+    bench.load_two_replicas().await;
+    until("one replica searches", || bench.is_loaded() && bench.answers() == [15]).await;
+    let (collection_id, partition_i_ds) = (bench.collection.id, vec![bench.partition(DEFAULT_PARTITION)]);
+    let copies = || bench.querycoord.serving.board.of(collection_id).copies_of(1001).count();
+    until("both have the small segment", || copies() == 2).await;
+    let release = ReleasePartitionsRequest { collection_id, partition_i_ds, ..Default::default() };
+    bench.querycoord.release_partitions_by_id(&ask(release)).await.unwrap();
+    assert_eq!((bench.answers(), copies()), (vec![5], 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_truncation_does_not_wait_for_a_replica_without_a_query_node() {
     let mut bench = Bench::new().await;
     bench.load_two_replicas().await;
