@@ -115,7 +115,9 @@ fn awaits_segments(
 }
 
 fn keeps_failing(view: &View<'_>, segment: &store::Segment) -> io::Result<bool> {
-    Ok(view.tasks().failures_of_segment(segment)?.iter().any(|failure| failure.count >= TASK_FAILURES_MIN))
+    let failures = view.tasks().failures_of_segment(segment)?;
+    let mut of_rewrites = failures.iter().filter(|failure| !matches!(failure.kind(), TaskKind::Text | TaskKind::Json));
+    Ok(of_rewrites.any(|failure| failure.count >= TASK_FAILURES_MIN))
 }
 
 fn is_being_indexed(view: &View<'_>, segment_id: i64) -> io::Result<bool> {
