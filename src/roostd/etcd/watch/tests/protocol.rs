@@ -119,11 +119,10 @@ async fn a_stopping_node_ends_its_streams() {
 #[tokio::test]
 async fn half_closed_streams_continue_and_dropped_ones_leave_nothing() {
     let mut node = Node::start(Bounds::default()).await;
-    let Client { ask, stream } = node.open();
-    let mut client = Client { ask, stream };
+    let mut client = node.open();
     client.watch(on(b"a", b"", 0)).await;
     client.watch(on(b"a", b"c", 0)).await;
-    let Client { ask, mut stream } = client;
+    let Client { ask, mut stream, .. } = client;
     drop(ask);
     node.write(&[(b"a", true)]).await;
     for _ in 0..2 {
