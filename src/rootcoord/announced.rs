@@ -3,7 +3,7 @@
 //! that it does not know, and its engine ends the process at a field that it does not know. Rows that precede a
 //! truncation in the log are deleted. Any other alteration is safe to see early, so readers wait for it only briefly.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,9 @@ use crate::catalog::Catalog;
 /// How long a description waits for any alteration, which changes the collection's timestamp once more when the logs
 /// have it. SDKs send that timestamp with their rows, and read it again only once.
 const ALTERATION_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a client waits for a new partition that it has found. After that it is told of it all the same.
+const PARTITION_WAIT: Duration = Duration::from_secs(3);
 
 /// How long after a change the descriptions of a proxy of 3.0 may wait. A change waits longer for its invalidation.
 const PROXY_3_WAIT: Duration = Duration::from_secs(8);
@@ -85,6 +88,16 @@ impl Catalog {
         Ok(read().await?.1)
     }
 
+    /// Waits until proxies see these partitions, because a client that is told of one writes to it.
+    pub(crate) async fn wait_for_partitions(&self, call: &Call, collection_id: i64, ids: &[i64]) -> io::Result<()> {
+        let select = |view: &View<'_>| {
+            let mut hidden = hidden_partitions(view, collection_id)?;
+            Ok(ids.iter().filter_map(|id| hidden.remove(id)).collect())
+        };
+        let until = call.answer_by().min(Instant::now() + PARTITION_WAIT);
+        delivery::wait_for_logs(self.metastore.replica().as_ref(), until, select).await.map(drop)
+    }
+
     /// Waits for the pending broadcasts that a proxy must not see early. Returns whether there were any.
     async fn hold_proxy(&self, collection_id: i64, until: Instant) -> Result<bool, CallError> {
         let select = |view: &View<'_>| awaited(view, collection_id);
@@ -138,12 +151,17 @@ fn awaited(view: &View<'_>, collection_id: i64) -> io::Result<Vec<BroadcastTask>
     Ok(awaited)
 }
 
-/// Returns the partitions that proxies do not see yet. A wait for them would stop the rows of all other partitions.
-pub(crate) fn hidden_partitions(view: &View<'_>, collection_id: i64) -> io::Result<BTreeSet<i64>> {
+/// Returns the partitions that proxies do not see yet, with their creations. If a proxy waited for them, it would stop
+/// the rows of all other partitions.
+pub(crate) fn hidden_partitions(view: &View<'_>, collection_id: i64) -> io::Result<BTreeMap<i64, BroadcastTask>> {
     let mut tasks = view.broadcasts().undelivered(collection_id)?;
     tasks.retain(|task| task.kind() == MessageType::CreatePartition && task.left() > 0);
     if tasks.is_empty() || !has_streaming_node(view)? || view.apply_version()? < PARTITION_ANNOUNCED_SINCE {
-        return Ok(BTreeSet::new());
+        return Ok(BTreeMap::new());
     }
-    tasks.iter().filter_map(|task| view.broadcasts().partition_of(task).transpose()).collect()
+    let mut hidden = BTreeMap::new();
+    for task in tasks {
+        hidden.extend(view.broadcasts().partition_of(&task)?.map(|id| (id, task)));
+    }
+    Ok(hidden)
 }

@@ -1,6 +1,6 @@
 //! The calls for partitions, for clients and for Milvus' processes. They accept a collection's name or an alias.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::named_collection;
@@ -58,9 +58,13 @@ impl Catalog {
     /// The collection must exist.
     pub async fn has_partition(&self, asked: &CallContext<HasPartitionRequest>) -> Result<bool, CallError> {
         let HasPartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
-        let view = self.metastore.view(&asked.call).await?;
-        let row = named_collection(&view, asked.database(db_name), collection_name)?;
-        Ok(view.partition(row.id, partition_name)?.is_some())
+        let (collection_id, found) = {
+            let view = self.metastore.view(&asked.call).await?;
+            let row = named_collection(&view, asked.database(db_name), collection_name)?;
+            (row.id, view.partition(row.id, partition_name)?.map(|partition| partition.id))
+        };
+        self.wait_for_partitions(&asked.call, collection_id, found.as_slice()).await?;
+        Ok(found.is_some())
     }
 
     /// Returns all partitions of a collection, ordered by id and therefore by age. The type InMemory requests the
@@ -71,7 +75,9 @@ impl Catalog {
         asked: &CallContext<ShowPartitionsRequest>,
         which: Lookup,
     ) -> Result<ShowPartitionsResponse, CallError> {
-        Ok(self.partitions_with_id(asked, which, Reader::Client).await?.1)
+        let (collection_id, list) = self.partitions_with_id(asked, which, Reader::Client).await?;
+        self.wait_for_partitions(&asked.call, collection_id, &list.partition_i_ds).await?;
+        Ok(list)
     }
 
     /// Also returns the id of the collection.
@@ -94,10 +100,10 @@ impl Catalog {
             if in_memory {
                 list_loaded(view, &mut list, row.id, &named)?;
             } else {
-                let hidden = if reader == Reader::Proxy { hidden_partitions(view, row.id)? } else { BTreeSet::new() };
+                let hidden = if reader == Reader::Proxy { hidden_partitions(view, row.id)? } else { BTreeMap::new() };
                 view.partitions_of(&row)?
                     .into_iter()
-                    .filter(|partition| !hidden.contains(&partition.id))
+                    .filter(|partition| !hidden.contains_key(&partition.id))
                     .for_each(|partition| describe::list_partition(&mut list, partition));
             }
             Ok((row.id, list))

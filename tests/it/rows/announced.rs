@@ -1,8 +1,11 @@
 //! Proxies write rows according to what they read, so they must not see a change before the logs have it.
 
+use std::time::{Duration, Instant};
+
 use prost::Message;
 use roost::pb::milvus::{
-    AddCollectionFieldRequest, CreatePartitionRequest, DescribeCollectionRequest, ShowPartitionsRequest,
+    AddCollectionFieldRequest, CreatePartitionRequest, DescribeCollectionRequest, HasPartitionRequest,
+    ShowPartitionsRequest,
 };
 use roost::pb::schema::{DataType, FieldSchema};
 use roost::pb::sim::Knobs;
@@ -51,6 +54,22 @@ async fn a_proxy_sees_a_field_or_a_partition_only_when_the_logs_have_it() {
     })
     .await;
     assert_eq!(pending_broadcasts(&life).await, 0, "the partition");
+    creating.await.unwrap().unwrap();
+
+    let request =
+        CreatePartitionRequest { collection_name: NAME.into(), partition_name: "next".into(), ..Default::default() };
+    let mut client = life.client();
+    let creating = tokio::spawn(async move { client.milvus.create_partition(request).await });
+    let waited = soon("a client finds the partition", async || {
+        let request =
+            HasPartitionRequest { collection_name: NAME.into(), partition_name: "next".into(), ..Default::default() };
+        let began = Instant::now();
+        ask!(life, milvus.has_partition(request), Ok).value.then(|| began.elapsed())
+    })
+    .await;
+    let request = ShowPartitionsRequest { collection_id: life.collection_id, ..Default::default() };
+    let proxy_sees_it = ask!(life, rootcoord.show_partitions(request)).partition_names.contains(&"next".to_owned());
+    assert!(proxy_sees_it || waited >= Duration::from_secs(3), "the client has waited for only {waited:?}");
     creating.await.unwrap().unwrap();
     life.end().await;
 }
