@@ -1,12 +1,12 @@
 //! Debian's etcdctl 3.4 against three Roost nodes.
 
-use crate::support::config::Settings;
+use crate::support::config::{Settings, slow_elections};
 use crate::support::etcd::{EtcdClient, enabled};
 use crate::support::{Cluster, Etcdctl, ctl, soon};
 
 /// Starts a cluster. Returns an etcdctl for all its nodes, and one for each node.
 async fn start() -> (Cluster, Etcdctl, Vec<Etcdctl>) {
-    let cluster = Cluster::start_with(3, enabled()).await;
+    let cluster = Cluster::start_with(3, [enabled(), slow_elections()].concat()).await;
     let endpoints: Vec<String> = (1..=3).map(|id| cluster.at(id).client).collect();
     for endpoint in &endpoints {
         EtcdClient::new(endpoint).serves().await;

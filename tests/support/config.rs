@@ -10,6 +10,16 @@ pub const SECRET: &str = "integration tests only";
 /// Additional settings as environment variables. Every key of the file has a variable.
 pub type Settings = Vec<(&'static str, String)>;
 
+/// With the defaults, an overloaded machine does nothing but elect leaders.
+pub fn slow_elections() -> Settings {
+    vec![
+        ("ROOST_RAFT_HEARTBEAT_MS", "250".to_owned()),
+        ("ROOST_RAFT_ELECTION_MIN_MS", "1000".to_owned()),
+        ("ROOST_RAFT_ELECTION_MAX_MS", "1500".to_owned()),
+        ("ROOST_RAFT_QUORUM_LOSS_PROBE_MS", "3000".to_owned()),
+    ]
+}
+
 /// Returns the configuration file. Memory limits are small, so that several clusters fit on one machine, and no ballast
 /// file is written.
 pub fn yaml(id: u64, data_dir: &Path, listen: &Addresses, members: &[(u64, Addresses)]) -> String {

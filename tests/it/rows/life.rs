@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::RECOVERY;
 use super::leader::{Leader, ask};
 use crate::support::client::{answered, new_collection, new_index};
-use crate::support::config::Settings;
+use crate::support::config::{Settings, slow_elections};
 use crate::support::etcd::enabled;
 use crate::support::sim::Sim;
 use crate::support::{Client, Cluster, eventually, program, soon};
@@ -62,13 +62,7 @@ impl Life {
         let store = tempfile::Builder::new().prefix("roost-store-").tempdir().unwrap();
         let root = store.path().display().to_string();
         settings.extend(enabled());
-        settings.extend([
-            // With the defaults, an overloaded machine does nothing but elect leaders.
-            ("ROOST_RAFT_HEARTBEAT_MS", "250".to_owned()),
-            ("ROOST_RAFT_ELECTION_MIN_MS", "1000".to_owned()),
-            ("ROOST_RAFT_ELECTION_MAX_MS", "1500".to_owned()),
-            ("ROOST_RAFT_QUORUM_LOSS_PROBE_MS", "3000".to_owned()),
-        ]);
+        settings.extend(slow_elections());
         if nodes_root.is_none() {
             settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
             settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", root.clone()));
