@@ -415,11 +415,11 @@ async fn requests_of_etcd_clients_are_bounded_in_bytes() {
     let crowded = tonic::Code::ResourceExhausted as i32;
     let send = async |path, length, sent| code(call_as(&caller, &ingress, inner, path, message(length, sent)).await);
     assert_eq!((send(PUT, 100_000, 100_000).await, send(PUT, MIB, MIB).await), (0, crowded));
-    // For a stream, only the unfinished part counts, and not the announced length.
-    assert_eq!((send(WATCH, MIB, MIB).await, send(WATCH, MIB, 95).await), (0, 0));
+    // For a stream, what has arrived of a message counts, and not the announced length.
+    assert_eq!((send(WATCH, MIB, MIB).await, send(WATCH, MIB, 95).await), (crowded, 0));
     assert_eq!(send(WATCH, MIB, MIB - 1).await, crowded);
     drop(others);
-    assert_eq!(send(PUT, MIB, MIB).await, 0);
+    assert_eq!((send(PUT, MIB, MIB).await, send(WATCH, MIB, MIB).await), (0, 0));
 }
 
 #[tokio::test]
