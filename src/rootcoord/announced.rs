@@ -27,6 +27,10 @@ const ALTERATION_WAIT: Duration = Duration::from_secs(1);
 /// How long a client waits for a new partition that it has found. After that it is told of it all the same.
 const PARTITION_WAIT: Duration = Duration::from_secs(3);
 
+/// From this age on, a broadcast gets neither of those waits. A proxy runs such calls in 16 workers for all
+/// collections, which one stuck WAL would keep busy.
+const STUCK_AGE_MS: u64 = 10_000;
+
 /// How long after a change the descriptions of a proxy of 3.0 may wait. A change waits longer for its invalidation.
 const PROXY_3_WAIT: Duration = Duration::from_secs(8);
 
@@ -92,7 +96,7 @@ impl Catalog {
     pub(crate) async fn wait_for_partitions(&self, call: &Call, collection_id: i64, ids: &[i64]) -> io::Result<()> {
         let select = |view: &View<'_>| {
             let mut hidden = hidden_partitions(view, collection_id)?;
-            Ok(ids.iter().filter_map(|id| hidden.remove(id)).collect())
+            without_stuck(view, ids.iter().filter_map(|id| hidden.remove(id)).collect())
         };
         let until = call.answer_by().min(Instant::now() + PARTITION_WAIT);
         delivery::wait_for_logs(self.metastore.replica().as_ref(), until, select).await.map(drop)
@@ -131,6 +135,14 @@ fn hold_ends(
 fn alterations(view: &View<'_>, collection_id: i64) -> io::Result<Vec<BroadcastTask>> {
     let mut tasks = view.broadcasts().undelivered(collection_id)?;
     tasks.retain(|task| task.kind() == MessageType::AlterCollection);
+    without_stuck(view, tasks)
+}
+
+fn without_stuck(view: &View<'_>, mut tasks: Vec<BroadcastTask>) -> io::Result<Vec<BroadcastTask>> {
+    if !tasks.is_empty() {
+        let now_ms = view.clock_ms()?;
+        tasks.retain(|task| now_ms.saturating_sub(task.created_ms) < STUCK_AGE_MS);
+    }
     Ok(tasks)
 }
 

@@ -76,7 +76,9 @@ impl Catalog {
         which: Lookup,
     ) -> Result<ShowPartitionsResponse, CallError> {
         let (collection_id, list) = self.partitions_with_id(asked, which, Reader::Client).await?;
-        self.wait_for_partitions(&asked.call, collection_id, &list.partition_i_ds).await?;
+        if which == Lookup::Existing {
+            self.wait_for_partitions(&asked.call, collection_id, &list.partition_i_ds).await?;
+        }
         Ok(list)
     }
 

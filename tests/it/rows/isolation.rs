@@ -1,22 +1,24 @@
 //! A collection whose own nodes and WALs are well answers, whatever else is troubled. Waiting work ends, or its age is
 //! a problem.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use roost::pb::common::{CompactionState, KeyValuePair, LoadState};
 use roost::pb::data::SegmentLevel;
 use roost::pb::milvus::{
-    AlterCollectionRequest, DescribeCollectionRequest, FlushAllRequest, GetCompactionStateRequest, GetLoadStateRequest,
-    LoadCollectionRequest, ManualCompactionRequest, ReleasePartitionsRequest,
+    AlterCollectionRequest, CreatePartitionRequest, DescribeCollectionRequest, FlushAllRequest,
+    GetCompactionStateRequest, GetLoadStateRequest, HasPartitionRequest, LoadCollectionRequest,
+    ManualCompactionRequest, ReleasePartitionsRequest,
 };
 use roost::pb::sim::{Knobs, Power};
 use tonic::Request;
 
+use super::RECOVERY;
 use super::leader::ask;
 use super::life::{Life, NAME};
 use super::operator::{SESSION_S, items};
 use crate::support::client::{accepted, answered, new_collection};
-use crate::support::soon;
+use crate::support::{eventually, soon};
 
 fn briefly<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
@@ -104,7 +106,25 @@ async fn a_wal_that_does_not_answer_holds_up_only_the_changes_of_its_own_collect
     let altered = answered(client.milvus.alter_collection(briefly(ttl_of(NAME)))).await;
     assert!(altered.and_then(|status| accepted(Some(status))).is_err());
     let request = DescribeCollectionRequest { collection_id: life.collection_id, ..Default::default() };
-    accepted(answered(client.rootcoord.describe_collection(request)).await.unwrap().status).unwrap();
+    accepted(answered(client.rootcoord.describe_collection(request.clone())).await.unwrap().status).unwrap();
+
+    // A proxy has few workers for these reads, and all collections share them.
+    let (collection_name, partition_name) = (NAME.to_owned(), "stuck".to_owned());
+    let creation = CreatePartitionRequest {
+        collection_name: collection_name.clone(),
+        partition_name: partition_name.clone(),
+        ..Default::default()
+    };
+    let created = answered(client.milvus.create_partition(briefly(creation))).await;
+    assert!(created.and_then(|status| accepted(Some(status))).is_err());
+    let lookup = HasPartitionRequest { collection_name, partition_name, ..Default::default() };
+    eventually("reads wait no longer for the stuck changes", RECOVERY, async || {
+        let began = Instant::now();
+        let is_found = ask!(life, rootcoord.has_partition(lookup), Ok).value;
+        ask!(life, rootcoord.describe_collection(request));
+        (is_found && began.elapsed() < Duration::from_secs(1)).then_some(())
+    })
+    .await;
     life.end().await;
 }
 
