@@ -114,10 +114,15 @@ fn awaits_segments(
     Ok(false)
 }
 
+/// Failures outlive their tasks, so only those of a kind that has the segment now count.
 fn keeps_failing(view: &View<'_>, segment: &store::Segment) -> io::Result<bool> {
-    let failures = view.tasks().failures_of_segment(segment)?;
-    let mut of_rewrites = failures.iter().filter(|failure| !matches!(failure.kind(), TaskKind::Text | TaskKind::Json));
-    Ok(of_rewrites.any(|failure| failure.count >= TASK_FAILURES_MIN))
+    for failure in view.tasks().failures_of_segment(segment)? {
+        let rewrites = !matches!(failure.kind(), TaskKind::Text | TaskKind::Json);
+        if rewrites && failure.count >= TASK_FAILURES_MIN && view.tasks().has_task(segment.id, failure.kind())? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn is_being_indexed(view: &View<'_>, segment_id: i64) -> io::Result<bool> {

@@ -10,16 +10,21 @@ use roost_core::cluster::replica::Replica;
 use roost_core::config::{Compaction, Config, LiveConfig};
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog};
+use roost_core::pb::milvus::ManualCompactionRequest;
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, TaskKind};
+use roost_core::state::tables::TASK_FAILURES;
+use roost_core::state::task::DEFERRED_SINCE;
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, TS_MS, alter, create_collection, index_of};
 use roost_core::state::{Command, Event, IndexCommand, LOGICAL_BITS, Reply};
 use roost_core::testing::{SoloReplica, holds_soon};
 
 use super::picture::{ClusteringKey, Collection, NEVER};
+use super::policy::manual::ManualRequest;
 use super::*;
 use crate::data_nodes::DataNodes;
+use crate::limits::TASK_FAILURES_MIN;
 
 struct Solo {
     replica: Arc<SoloReplica>,
@@ -241,6 +246,24 @@ async fn only_finished_segments_can_be_compacted() {
     assert_eq!(solo.read().channels[0].groups[0].unsaved_from, TS);
     solo.write(5007, |segment, _| segment.importing = true);
     assert_eq!(solo.read().channels[0].groups[0].unsaved_from, 0, "imported rows have no position yet");
+}
+
+#[tokio::test]
+async fn a_request_waits_for_a_sort_unless_the_sort_itself_keeps_failing() {
+    let solo = solo().await;
+    solo.replica.raise_apply_version(DEFERRED_SINCE);
+    solo.write(5001, |segment, _| (segment.sorted, segment.invisible) = (false, true));
+    let wanted = ManualRequest::of(&ManualCompactionRequest::default());
+    for (kind, waits) in [(TaskKind::Merge, true), (TaskKind::Sort, false)] {
+        let failure = store::TaskFailure { kind: kind.into(), count: TASK_FAILURES_MIN, ..Default::default() };
+        solo.replica.write(|txn| {
+            TASK_FAILURES.put(txn, &(solo.collection.id, 0, (5001, u8::try_from(failure.kind).unwrap())), &failure);
+            Vec::new()
+        });
+        let view = solo.replica.view().unwrap();
+        let deferral = deferred::deferral(&view, solo.collection.id, &wanted, &solo.settings).unwrap();
+        assert_eq!(deferral.is_some(), waits, "after failures of {kind:?}");
+    }
 }
 
 #[tokio::test]
