@@ -213,6 +213,7 @@ async fn a_snapshot_is_restored_into_an_empty_and_a_used_mount_point() {
     for is_used in [false, true] {
         let restored = offline(&mut new, 1, &["snapshot", "restore", &file]).await;
         assert!(restored.stderr.contains("was complete until"), "{restored:?}");
+        assert!(restored.stderr.contains("lose their rows"), "also an empty disk gets the warning: {restored:?}");
         let replaced = restored.json()["replaced"].as_str().map(|folder| Path::new(folder).to_owned());
         assert_eq!(replaced.is_some_and(|folder| folder.starts_with(&volume) && folder.join("db").exists()), is_used);
         new.start_all();

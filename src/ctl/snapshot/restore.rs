@@ -13,7 +13,7 @@ use crate::confirm::confirm;
 use crate::exit::Failure;
 use crate::member::{MemberArg, check_distinct};
 use crate::node_config::{self, ConfigFiles};
-use crate::output::{Report, facts};
+use crate::output::{Report, facts, warn};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::restore::{self, Restore};
 use roost_core::config::{self, Config, HostPort};
@@ -100,22 +100,20 @@ fn entry(listed: &config::Member) -> (u64, Member) {
     (listed.id, Member { peer, client, internal })
 }
 
-const LATER_CHANGES: &str = "Collections and partitions that are newer than the restored state lose their rows, and \
-                             collections that were dropped since then may lose their unflushed writes.";
+const LATER_CHANGES: &str = "collections and partitions that are newer than the restored state lose their rows, and \
+                             collections that were dropped since then may lose their unflushed writes. Unflushed \
+                             writes that the retention of Kafka or Pulsar has deleted are lost without an error";
 
 impl Target {
-    /// Refuses a running node, and asks before data is replaced.
+    /// Refuses a running node, says what a restore loses, and asks before data is replaced.
     pub fn confirm(&self, context: &Context) -> Result<(), Failure> {
         let dir = &self.data_dir;
         data_dir::check_unused(dir).map_err(|error| self.failed(&error))?;
-        match data_dir::has_data(dir) {
-            true => {
-                let question =
-                    format!("{} contains data. {LATER_CHANGES} Replace it with the restored node?", dir.display());
-                confirm(context.yes, &question)
-            }
-            false => Ok(()),
+        warn(LATER_CHANGES);
+        if !data_dir::has_data(dir) {
+            return Ok(());
         }
+        confirm(context.yes, &format!("{} contains data. Replace it with the restored node?", dir.display()))
     }
 
     /// Replaces the node's data with the state in a snapshot file.

@@ -137,8 +137,9 @@ pub(super) fn restore(left: &RestoreFinding) -> Draft {
             .title("The restored cluster cannot replay the WAL, so it assigns no channel")
             .cause(sentence(why))
             .remedy(
-                "Give Roost the WAL's files, or restore a newer backup. Otherwise run `roostctl backup skip-wal`. That \
-                 loses inserts that were not flushed before the backup, and rows that were deleted since then return.",
+                "If files are missing, give Roost the WAL's files or restore a newer backup. Otherwise run `roostctl \
+                 backup skip-wal`. That loses inserts that were not flushed before the backup, and rows that were \
+                 deleted since then return.",
             )
             .command("backup skip-wal --help"),
         RestoreFinding::ClosedChannels(names) => degraded(RESTORE_UNFINISHED, "collections")
