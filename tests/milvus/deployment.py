@@ -113,10 +113,14 @@ class Node(Process):
 
     def version(self) -> str:
         """Returns the minor version, such as 2.6."""
+        return ".".join(self.release().split(".")[:2])
+
+    def release(self) -> str:
+        """Returns the whole version, such as 2.6.20."""
         with closing(HTTPConnection("127.0.0.1", self._monitoring_port, timeout=PATIENCE_SECONDS)) as connection:
             connection.request("GET", "/metrics")
             metrics = connection.getresponse().read().decode()
-        found = re.search(r'^milvus_build_info\{.*version="v?(\d+\.\d+)', metrics, re.MULTILINE)
+        found = re.search(r'^milvus_build_info\{.*version="v?(\d+(?:\.\d+)+)', metrics, re.MULTILINE)
         assert found, f"{self.home.name} tells no version"
         return found[1]
 
@@ -175,6 +179,9 @@ class Deployment:
 
     def version(self) -> str:
         return self.nodes[0].version()
+
+    def release(self) -> str:
+        return self.nodes[0].release()
 
     def having(self, role: str) -> list[Node]:
         return [node for node in self.nodes if node.role == role]

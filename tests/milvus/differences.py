@@ -36,10 +36,19 @@ class Accepted:
     nodes: str = "any"
     life: str = "any"
     version: str = "any"
+    since: str = "2.6"
     timing: bool = False
+
+    def holds_for(self, release: str) -> bool:
+        is_of_version = self.version == "any" or numbers(release)[:2] == numbers(self.version)
+        return is_of_version and numbers(release) >= numbers(self.since)
 
     def covers(self, difference: Difference) -> bool:
         return matches(difference.request, self.requests) and matches(difference.field, self.fields)
+
+
+def numbers(release: str) -> list[int]:
+    return [int(part) for part in release.split(".")]
 
 
 def matches(text: str, patterns: list[str]) -> bool:
@@ -85,21 +94,22 @@ def complaints(differences: list[Difference], accepted: list[Accepted]) -> list[
     return found + [f"differs no more: {entry.reason}" for entry in stale]
 
 
-def listed(nodes: str, life: str, version: str) -> list[Accepted]:
+def listed(nodes: str, life: str, release: str) -> list[Accepted]:
     entries = tomllib.loads((RECORDED / "differences.toml").read_text(encoding="utf-8"))["difference"]
-    accepted = [Accepted(**entry) for entry in entries if entry.get("version", version) == version]
+    accepted = [Accepted(**entry) for entry in entries]
+    accepted = [entry for entry in accepted if entry.holds_for(release)]
     return [entry for entry in accepted if entry.nodes in ("any", nodes) and entry.life in ("any", life)]
 
 
-def check(milvus_calls: list[Call], roost_calls: list[Call], nodes: str, version: str) -> None:
+def check(milvus_calls: list[Call], roost_calls: list[Call], nodes: str, release: str) -> None:
     """`nodes` says what Roost's requests went to: real or simulated."""
     differences = compare(milvus_calls, roost_calls, exact_rows=nodes == "real")
-    found = complaints(differences, listed(nodes, "long", version))
+    found = complaints(differences, listed(nodes, "long", release))
     assert not found, f"{len(found)} entries of differences.toml are missing or stale:\n" + "\n".join(found)
 
 
-def check_short_life(milvus_calls: list[Call], roost_calls: list[Call], version: str) -> None:
+def check_short_life(milvus_calls: list[Call], roost_calls: list[Call], release: str) -> None:
     """The configuration decides which entries are needed, so none is stale."""
-    accepted = [replace(entry, timing=True) for entry in listed("real", "short", version)]
+    accepted = [replace(entry, timing=True) for entry in listed("real", "short", release)]
     found = complaints(compare(milvus_calls, roost_calls, exact_rows=True), accepted)
     assert not found, f"{len(found)} differences have no entry in differences.toml:\n" + "\n".join(found)

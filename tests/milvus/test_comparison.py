@@ -25,6 +25,7 @@ class RealLife(Life):
         super().__init__(deployment.client())
         self.deployment = deployment
         self.version = deployment.version()
+        self.release = deployment.release()
 
     def calls(self) -> list[Call]:
         return self.deployment.capture.calls()
@@ -48,6 +49,7 @@ class Run:
     steps: list[Step]
     calls: list[Call]
     version: str
+    release: str
 
 
 def run(deployment: Deployment) -> Run:
@@ -59,7 +61,7 @@ def run(deployment: Deployment) -> Run:
         calls.save(life.calls(), deployment.home / "calls.jsonl.xz")
     deployment.capture.assert_complete()
     assert all(node.running for node in deployment.nodes), f"a process of Milvus ended; see {deployment.home}"
-    return Run(life.steps, life.calls(), life.version)
+    return Run(life.steps, life.calls(), life.version, life.release)
 
 
 @pytest.fixture(scope="module")
@@ -93,4 +95,4 @@ def test_no_step_is_much_slower(with_milvus: Run, with_roost: Run, capsys: pytes
 
 
 def test_the_nodes_are_sent_the_same(with_milvus: Run, with_roost: Run) -> None:
-    differences.check(with_milvus.calls, with_roost.calls, "real", with_milvus.version)
+    differences.check(with_milvus.calls, with_roost.calls, "real", with_milvus.release)

@@ -121,8 +121,8 @@ def test_the_nodes_are_sent_the_same(milvus: Milvus, configuration: Path, tmp_pa
     milvus = replace(milvus, configuration=configuration)
     with under_mixcoord(milvus, tmp_path / "mixcoord") as deployment:
         of_milvus = run(deployment)
-        version = deployment.version()
+        release = deployment.release()
     with under_roost(milvus, tmp_path / "roost") as deployment:
         of_roost = run(deployment)
     assert channels(of_roost) == channels(of_milvus)
-    differences.check_short_life(of_milvus, of_roost, version)
+    differences.check_short_life(of_milvus, of_roost, release)

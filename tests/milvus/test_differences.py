@@ -66,3 +66,11 @@ def test_a_limit_is_not_accepted_as_an_unlimited_rate() -> None:
     for rate, expected in (sys.float_info.max, 0), (5, 1):
         found = compare(rates(), rates({"rt": "DDLFlush", "r": rate}), exact_rows=True)
         assert len(complaints(found, [entry])) == expected
+
+
+def test_an_entry_holds_from_its_release_on() -> None:
+    releases = ["2.6.9", "2.6.20", "2.6.22", "3.0.0"]
+    entry = Accepted("a reason", ["*"], since="2.6.22")
+    assert [release for release in releases if entry.holds_for(release)] == ["2.6.22", "3.0.0"]
+    entry = Accepted("a reason", ["*"], version="2.6", since="2.6.20")
+    assert [release for release in releases if entry.holds_for(release)] == ["2.6.20", "2.6.22"]

@@ -111,4 +111,5 @@ def test_simulated_nodes_are_sent_what_milvus_sends(life: SimulatedLife, tmp_pat
         life.live()
     finally:
         calls.save(life.calls(), tmp_path / "calls.jsonl.xz")
-    differences.check(calls.load(differences.RECORDINGS[life.version]), life.calls(), "simulated", life.version)
+    recorded = calls.load(differences.RECORDINGS[life.version])
+    differences.check(recorded, life.calls(), "simulated", RELEASES[life.version])
