@@ -50,6 +50,12 @@ async fn each_differing_name_of_a_registered_node_is_a_problem() {
     ] {
         assert!(found.concat().contains(cause), "{cause}: {found:?}");
     }
+
+    // Another bucket hides no other fault of its node.
+    let cause = found.iter().find(|cause| cause.contains("milvus-bucket")).unwrap();
+    let id = cause.split(' ').find(|word| word.parse::<i64>().is_ok()).unwrap();
+    cluster.ctl(&["node", "freeze", id]).await.ok();
+    cluster.shows_problem("worker_withdrawn").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

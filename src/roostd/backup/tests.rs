@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use roost_core::admin::SnapshotSource;
 use roost_core::pb::store::{Backup, BackupBook};
+use roost_core::testing::SoloReplica;
 use roost_core::vault::{self, Vault, newest, verify};
 
 use super::retention::Catalog;
@@ -132,4 +133,13 @@ async fn pieces_are_joined_and_checked() {
     let scratch = Scratch::new(home.path().join(SCRATCH), None).unwrap();
     assert!(verify(&config, &vault, &row, scratch).await.unwrap_err().contains("free bytes"));
     assert!(!home.path().join(SCRATCH).exists());
+}
+
+#[tokio::test]
+async fn a_node_for_development_lacks_no_backups() {
+    let are_lacking = |dev| {
+        let config = Config { dev, ..Config::default() };
+        Backups::new(&Services::new(SoloReplica::new(), &config, 1), &config).are_lacking().unwrap()
+    };
+    assert_eq!([false, true].map(are_lacking), [true, false]);
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::state::access::{Grant, GrantKey, ObjectType};
 use crate::state::garbage::{GarbageView, Origin, Schedule};
 use crate::state::limits::SCALED_TO;
-use crate::state::{GarbageCommand, GarbageReply};
+use crate::state::{GarbageCommand, GarbageReply, quarantine};
 
 fn origin(world: &World, id: i64, written_ms: u64) -> Origin {
     GarbageView::new(&world.tables).ownership().unwrap().origin(id, written_ms)
@@ -153,4 +153,16 @@ fn an_export_holds_garbage_collection_back_until_a_later_dry_run() {
     assert!(release(&mut world).is_err());
     world.register(registration("r", WorkerRole::QueryNode));
     assert_refused(&mut world, MigrationCommand::PrepareExport, "processes of Milvus are registered");
+}
+
+#[test]
+fn an_import_of_woodpeckers_logs_begins_a_quarantine_since_apply_version_12() {
+    let seconds = |apply_version, name: &str| {
+        let mut world = World { apply_version, ..empty() };
+        import(&mut world, ROOT, vec![key(name, "1")]).unwrap();
+        quarantine::length(&world.tables).unwrap().map(|length| length.as_secs())
+    };
+    assert_eq!(seconds(12, "woodpecker/logs/a"), Some(0));
+    assert_eq!(seconds(11, "woodpecker/logs/a"), None);
+    assert_eq!(seconds(12, "woodpecker/version"), None);
 }
