@@ -32,21 +32,32 @@ pub struct MarkerWriter {
 pub struct TwinWatch {
     /// This leader at the beginning of its term.
     first: MarkerWriter,
+    /// The highest index that this leader is known to have reached.
+    reached: u64,
     /// The token of the last other writer, and the times of its first writes.
     other: (u64, BTreeSet<u64>),
 }
 
 impl TwinWatch {
     pub async fn begin(leader: &Leader) -> Result<Self, CallError> {
-        let first = MarkerWriter { token: rand::random(), index: reached_index(leader).await? };
-        Ok(TwinWatch { first, other: Default::default() })
+        Ok(TwinWatch::new(MarkerWriter { token: rand::random(), index: reached_index(leader).await? }))
+    }
+
+    fn new(first: MarkerWriter) -> Self {
+        TwinWatch { first, reached: first.index, other: Default::default() }
     }
 
     /// Returns what a marker says of this leader now.
-    pub async fn writer(&self, leader: &Leader) -> MarkerWriter {
+    pub async fn writer(&mut self, leader: &Leader) -> MarkerWriter {
         // A deposed leader would learn the index of its successor.
         let index = reached_index(leader).await.ok().filter(|_| leader.replica().leadership().borrow().is_self);
-        MarkerWriter { index: index.unwrap_or(self.first.index), ..self.first }
+        self.advance(index)
+    }
+
+    /// The index never falls: the last marker of a term is all that a rolled-back cluster learns of its later history.
+    fn advance(&mut self, index: Option<u64>) -> MarkerWriter {
+        self.reached = self.reached.max(index.unwrap_or(0));
+        MarkerWriter { index: self.reached, ..self.first }
     }
 
     /// Returns whether the own marker was last written by a twin, and holds deletions back if so. It must precede the
@@ -97,10 +108,18 @@ mod tests {
 
     #[test]
     fn a_twin_has_a_longer_log_or_goes_on_writing() {
-        let mut watch = TwinWatch { first: MarkerWriter { token: 1, index: 100 }, other: Default::default() };
+        let mut watch = TwinWatch::new(MarkerWriter { token: 1, index: 100 });
         let mut sees = |token, index, written_ms| watch.is_twin(MarkerWriter { token, index }, written_ms);
         assert!(!sees(1, 200, 0));
         assert!(sees(2, 101, 0));
         assert_eq!([10, 10, 20, 30].map(|written_ms| sees(3, 50, written_ms)), [false, false, false, true]);
+    }
+
+    #[test]
+    fn a_failed_read_does_not_hide_the_later_history() {
+        let mut later = TwinWatch::new(MarkerWriter { token: 1, index: 100 });
+        later.advance(Some(200));
+        let mut rolled_back = TwinWatch::new(MarkerWriter { token: 2, index: 100 });
+        assert!(rolled_back.is_twin(later.advance(None), 0));
     }
 }
