@@ -123,7 +123,7 @@ def test_what_cannot_be_dropped(client: MilvusClient, refused: Refused, name: st
         "text": "field is referenced by function bm25 as input",
         "scores": "field is referenced by function bm25 as output",
         "number": "cannot drop sub-field of struct array field: pages.number",
-        "pages[number]": "cannot drop sub-field of struct array field: pages.number",
+        "pages[number]": "field not found: pages[number]",
         "$meta": "field not found: $meta",
         "RowID": "field not found: RowID",
     }.items():

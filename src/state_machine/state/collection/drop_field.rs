@@ -21,9 +21,6 @@ use crate::state::vector::vector_fields;
 use crate::state::worker::{self, Feature};
 use crate::state::{index, journal, name};
 
-/// The apply version from which a struct field's member is also recognised as `parent[member]`.
-const FULL_MEMBER_NAMES_SINCE: u32 = 12;
-
 /// Not idempotent, as in Milvus: a missing field or function is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DropField {
@@ -53,15 +50,9 @@ impl DropField {
         let target = Target { database: &self.database, collection: &self.collection, judged_id: 0, ts: self.ts };
         let row = edit::judged(ctx, &target)?;
         worker::begin_use(ctx, Feature::DropField)?;
-        let knows_full_names = ctx.apply_version >= FULL_MEMBER_NAMES_SINCE;
         edit::schema(ctx, &target, |schema| {
             match &self.part {
-                SchemaPart::Field(name) => {
-                    if knows_full_names && name.ends_with(']') {
-                        check_no_member(schema, |member, _| member.name == *name)?;
-                    }
-                    drop_named(schema, name, row.ttl_field())?;
-                }
+                SchemaPart::Field(name) => drop_named(schema, name, row.ttl_field())?,
                 SchemaPart::FieldId(id) => {
                     let name = name_of(schema, *id)?;
                     drop_named(schema, &name, row.ttl_field())?;
