@@ -9,6 +9,8 @@ use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
 
+use crate::mutation;
+
 /// The errors with which Linux reports an unreadable sector or a wrong checksum of the file system. The last two are
 /// EFSBADCRC and EFSCORRUPTED of ext4 and XFS.
 #[cfg(target_os = "linux")]
@@ -40,7 +42,7 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 /// Converts an error of RocksDB, whose C API has only texts.
 pub(super) fn of_rocksdb(text: &str) -> io::Error {
     let is_lost = text.starts_with("IO error: No such file or directory");
-    let is_read = ROCKSDB_READS.iter().any(|read| text.contains(read));
+    let is_read = ROCKSDB_READS.iter().any(|read| text.contains(read)) && !mutation::active("ignore-bad-sector");
     let is_unreadable = is_read && UNREADABLE.iter().any(|errno| text.contains(&description(*errno)));
     let shown = format!("RocksDB: {text}");
     if text.starts_with("Corruption") || is_lost || is_unreadable { damaged(shown) } else { io::Error::other(shown) }

@@ -187,7 +187,7 @@ impl Wal {
     /// Returns the 99th percentile of the latest sync durations.
     pub fn sync_p99(&self) -> Duration {
         let in_flight = self.sync_start.lock().map(|began| began.elapsed());
-        if let Some(stalled) = in_flight.filter(|so_far| *so_far >= SYNC_STALL) {
+        if let Some(stalled) = in_flight.filter(|so_far| *so_far >= SYNC_STALL && !mutation::active("keep-callers")) {
             return stalled;
         }
         // The sync thread must not wait for the calculation.

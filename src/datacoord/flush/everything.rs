@@ -15,7 +15,8 @@ use roost_core::pb::store;
 use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
-use roost_core::state::broadcast::{Submit, message};
+use roost_core::state::broadcast::{ResourceKey, Submit, message};
+use roost_raft::mutation;
 use roost_streamingcoord::broadcast::time_tick::in_base_36;
 
 use crate::DataCoord;
@@ -72,7 +73,11 @@ impl DataCoord {
             payload: Vec::new(),
             properties: properties.clone(),
             vchannels: pchannels.iter().map(vchannel).collect(),
-            keys: Vec::new(),
+            keys: if mutation::active("describe-behind-alter") {
+                vec![ResourceKey::cluster(false)]
+            } else {
+                Vec::new()
+            },
             ack_sync_up: false,
         };
         let results = self.logs.broadcast(&asked.call, submit).await?;

@@ -22,6 +22,7 @@ use roost_core::tls::{Links, TlsError};
 use roost_raft::Host;
 use roost_raft::error::StartError;
 use roost_raft::host::{BatchLimits, DiskFault, HostConfig};
+use roost_raft::mutation;
 use roost_raft::storage::disk::DiskGuard;
 use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::types::Member;
@@ -130,12 +131,14 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     stop_when_raft_panics();
     supervisor::raise_open_files_limit();
     let outcome = runtime.block_on(serve(&config, &base, Reloads { args, hangups }));
+    let damage = outcome.as_ref().err().filter(|error| error.disk_fault() == Some(DiskFault::Damaged));
+    let replaces_itself = || damage.is_some_and(|error| healing::may_give_up_disk(&config, error));
+    let decided_early = mutation::active("lead-while-damaged").then(replaces_itself);
     // The wait is necessary. Tasks of open connections hold the database, and RocksDB aborts if it is used or closed
     // while the process is exiting.
     runtime.shutdown_timeout(END_TIMEOUT);
     sockets::shut_down_all();
-    let damage = outcome.as_ref().err().filter(|error| error.disk_fault() == Some(DiskFault::Damaged));
-    if damage.is_some_and(|error| healing::may_give_up_disk(&config, error)) {
+    if decided_early.unwrap_or_else(replaces_itself) {
         let error = healing::start_empty(&config);
         tracing::error!(%error, "this node cannot replace itself");
     }
@@ -257,7 +260,9 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
     let outcome = super::run(node, listeners, raft_services(&host), host.runtime(), &shutdown).await;
     let Err(error) = outcome else { return Ok(()) };
     // A failed node waits for no call: its heartbeats would keep the others from electing a leader.
-    host.stop_raft().await;
+    if !mutation::active("lead-while-damaged") {
+        host.stop_raft().await;
+    }
     Err(Error::of_running(&host, error))
 }
 

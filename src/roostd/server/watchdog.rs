@@ -12,6 +12,7 @@ use std::time::Duration;
 use roost_core::cluster::replica::Replica;
 use roost_core::process::sockets;
 use roost_raft::host::HostProgress;
+use roost_raft::mutation;
 use tokio::runtime::Handle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -76,6 +77,9 @@ pub(super) struct Watchdog {
 impl Watchdog {
     /// The thread runs until the process ends, because a shutdown can hang too.
     pub fn start(self) -> io::Result<()> {
+        if mutation::active("keep-callers") {
+            return Ok(());
+        }
         thread::Builder::new().name("watchdog".into()).spawn(move || self.run()).map(drop)
     }
 

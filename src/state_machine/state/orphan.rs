@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 
 use prost::Message;
 use roost_raft::kv::{Read, Space};
+use roost_raft::mutation;
 
 use super::broadcast::message::pchannel_of;
 use super::keyspace::{self, KeyspaceCommand};
@@ -37,7 +38,10 @@ fn collection(read: &dyn Read, vchannel: &str) -> io::Result<Option<store::Colle
 
 /// Returns the command that records an orphan, if this creation in a WAL shows a new one.
 pub fn created(read: &dyn Read, vchannel: &str) -> io::Result<Option<Command>> {
-    if collection_of(vchannel).is_none() || !quarantine::is_restored(read)? {
+    if collection_of(vchannel).is_none()
+        || !quarantine::is_restored(read)?
+        || mutation::active("undrop-on-used-pchannel")
+    {
         return Ok(None);
     }
     let is_own = |row: store::Collection| row.has_retired(vchannel) || row.vchannels.iter().any(|own| own == vchannel);

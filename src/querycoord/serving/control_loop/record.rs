@@ -4,7 +4,7 @@
 use roost_core::pb::store;
 use roost_core::state::{Command, RecordServing, ServedReplica, ServedTarget, ServingCommand, Waiting};
 
-use super::super::plan::Plan;
+use super::super::plan::{Plan, awaits_all_replicas};
 use super::super::replica_nodes::ReplicaNodes;
 use super::super::target::Target;
 use super::facts::Facts;
@@ -94,7 +94,7 @@ fn searched(recorded: &store::Serving, target: &Target, made: &Plan) -> Option<S
 fn requested(recorded: &store::Serving, target: &Target, searched: &[i64]) -> u32 {
     let is_open = |id: &&i64| target.has_partition(**id) && searched.binary_search(id).is_err();
     match recorded.requested_partitions.as_slice() {
-        _ if recorded.target_version == 0 => waiting(target, searched),
+        _ if recorded.target_version == 0 || awaits_all_replicas() => waiting(target, searched),
         // Older apply versions record only their number.
         [] => waiting(target, searched).min(recorded.waiting),
         listed => u32::try_from(listed.iter().filter(is_open).count()).unwrap_or(u32::MAX),

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::state::{Command, GIVE_UP_SINCE, GiveUpLoad, LoadCommand, ReleaseCollection};
+use roost_core::state::{Command, GIVE_UP_SINCE, GiveUpLoad, LoadCommand, ReleaseCollection, ReleasePartitions};
+use roost_raft::mutation;
 
 use super::super::plan::Plan;
 use super::super::target::Target;
@@ -45,6 +46,7 @@ impl LeaderState<'_> {
         // Nodes may join later, or be busy with other collections. A load's own backlog is no excuse.
         let is_queued = (made.deferred || self.runs.is_waiting(id)) && !self.runs.is_running(id);
         let waits = !able || (is_queued && !timer.has_failed && made.stuck.is_none());
+        let waits = waits || (made.deferred && mutation::active("reset-load-timer"));
         let lacks_replicas = !facts.recorded.awaited_replicas.is_empty() && !made.replicated;
         if waits || (!made.is_loading && !lacks_replicas) || made.done > timer.done {
             *timer = LoadTimer { is_overdue: timer.is_overdue && made.is_loading, ..LoadTimer::start() };
@@ -56,6 +58,13 @@ impl LeaderState<'_> {
         timer.is_overdue = made.is_loading && made.is_searched;
         let reason = self.runs.failure(id).or_else(|| board.obstacle(id));
         let reason = reason.unwrap_or_else(|| "no query node could load it".to_owned());
+        if mutation::active("give-up-served-load")
+            && let Some(release) = self.release_by_time(facts, target)?
+        {
+            board.set_abandoned(id, Some(reason));
+            self.propose(id, Command::Load(release));
+            return Ok(());
+        }
         let partitions = self.hopeless(id, facts, target);
         if made.is_searched || (facts.recorded.target_version != 0 && partitions.is_empty()) {
             // New replicas stay, because the others go on serving. Only the callers stop waiting.
@@ -73,6 +82,23 @@ impl LeaderState<'_> {
         };
         self.propose(id, Command::Load(command));
         Ok(())
+    }
+
+    /// A deliberate error for mutation tests: a partition counts as requested if it precedes the load's last change.
+    fn release_by_time(&self, facts: &Facts, target: &Target) -> io::Result<Option<LoadCommand>> {
+        let (collection_id, ts) = (facts.load.collection_id, facts.load.updated_ts.saturating_add(1));
+        let segments = target.channels.values().flat_map(|channel| channel.sealed.values());
+        let mut waiting: BTreeSet<i64> = segments.map(|sealed| sealed.partition).collect();
+        waiting.retain(|id| facts.recorded.partitions.binary_search(id).is_err());
+        let mut requested = self.leader.view()?.partitions(collection_id)?;
+        requested.retain(|partition| waiting.contains(&partition.id) && partition.created_ts < ts);
+        let partitions: Vec<i64> = requested.iter().map(|partition| partition.id).collect();
+        let command = if facts.recorded.is_whole_awaited {
+            LoadCommand::ReleaseCollection(ReleaseCollection { collection_id })
+        } else {
+            LoadCommand::ReleasePartitions(ReleasePartitions { collection_id, partitions, ts })
+        };
+        Ok((facts.recorded.target_version != 0 && !requested.is_empty()).then_some(command))
     }
 
     /// Returns the requested partitions that lack segments, so that the others can go on. If none does, returns all.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use litemap::LiteMap;
 use roost_core::error::code::OUT_OF_RESOURCES;
 use roost_core::state::{Command, SLOW_SWITCHES_SINCE, ServingCommand};
+use roost_raft::mutation;
 
 use super::super::node::NodeError;
 use super::super::order::Order;
@@ -62,6 +63,7 @@ impl LeaderState<'_> {
                 troubles.exhausted.retain(|_, until| *until > now);
                 troubles.exhausted.insert(order.worker().unwrap_or(order.callee()), until);
             }
+            NodeError::Late(_) if mutation::active("starve-busy-delegator") => {}
             NodeError::Late(_) if self.runs.failures(id, order) >= LATE_SWITCHES_MIN => troubles.slow_at = Some(now),
             _ => {}
         }

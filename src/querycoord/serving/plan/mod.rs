@@ -21,6 +21,7 @@ use std::sync::Arc;
 use litemap::LiteMap;
 use roost_core::config::{Query, SegmentPolicy};
 use roost_core::pb::store;
+use roost_raft::mutation;
 
 use super::layout::{Layout, Share};
 use super::node_data::{Delegator, Distribution};
@@ -211,6 +212,11 @@ pub fn plan(scene: &PlanInput<'_>) -> Plan {
     }
 }
 
+/// A deliberate error for mutation tests: a new partition counts as a load, and waits for troubled replicas too.
+pub fn awaits_all_replicas() -> bool {
+    mutation::active("await-all-replicas") || mutation::active("give-up-served-load")
+}
+
 /// Plans with data that all belongs to the present load.
 fn plan_own(scene: &PlanInput<'_>) -> Plan {
     let PlanInput { target, recorded, .. } = scene;
@@ -233,7 +239,9 @@ fn plan_own(scene: &PlanInput<'_>) -> Plan {
         planner.place(&lanes, &mut layout);
         replicas.push((lanes, layout));
     }
-    planner.stop_lagging();
+    if !awaits_all_replicas() {
+        planner.stop_lagging();
+    }
     planner.release_unused();
     planner.define_late_index();
     planner.judge();

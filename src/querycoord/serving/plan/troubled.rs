@@ -1,12 +1,14 @@
 //! Keeps a replica that cannot follow the target from holding up the others. No load waits for it. Its delegators serve
 //! their old target while that is harmless, and are stopped when a caller waits for a newer one.
 
+use roost_raft::mutation;
+
 use super::super::layout::Layout;
 use super::super::node_data::Delegator;
 use super::super::order::Order;
 use super::super::replica_nodes::ReplicaNodes;
 use super::super::target::is_switched_version;
-use super::{PlanInput, Planner, ReplicaShard};
+use super::{PlanInput, Planner, ReplicaShard, awaits_all_replicas};
 
 impl Planner<'_> {
     /// Notes what a replica cannot do for lack of nodes.
@@ -16,6 +18,9 @@ impl Planner<'_> {
     }
 
     pub(super) fn is_troubled(&self, nodes: &ReplicaNodes) -> bool {
+        if awaits_all_replicas() {
+            return nodes.streamers.is_empty();
+        }
         self.is_blocked(nodes) || (0..self.scene.target.channels.len()).any(|at| self.is_recovering(nodes, at))
     }
 
@@ -89,6 +94,7 @@ impl Planner<'_> {
 /// Explains why no worker of a replica takes a segment.
 pub(super) fn without_worker(nodes: &ReplicaNodes, layout: &Layout, segment: i64) -> String {
     let (replica, views) = (nodes.replica, || layout.workers.iter().map(|worker| (worker.id, worker.view)));
+    let views = || views().filter(|(_, view)| !(view.exhausted && mutation::active("reset-load-timer")));
     if let Some((node, _)) = views().find(|(_, view)| view.exhausted) {
         format!("query node {node} of replica {replica} lacks the memory or the disk space for segment {segment}")
     } else if let Some((node, _)) = views().find(|(_, view)| view.silent || view.unknown) {

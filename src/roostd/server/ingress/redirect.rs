@@ -11,6 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Request, Response};
+use roost_raft::mutation;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -27,13 +28,15 @@ const ETCD_SERVICES: [&str; 3] = ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "
 
 /// Whether this is a call of Milvus' processes to their coordinator.
 pub(super) fn is_coordinator_call(side: Side, request: &Parts) -> bool {
-    side == Side::Internal && request.uri.path().starts_with("/milvus.proto.")
+    side == Side::Internal && request.uri.path().starts_with("/milvus.proto.") && !mutation::active("keep-callers")
 }
 
 /// Whether etcd's client for Go makes this call, and can make it at another endpoint.
 pub(super) fn is_movable_etcd_call(request: &Request<Body>) -> bool {
     let path = request.uri().path();
-    request.headers().contains_key(GO_CLIENT) && ETCD_SERVICES.iter().any(|service| path.starts_with(service))
+    request.headers().contains_key(GO_CLIENT)
+        && ETCD_SERVICES.iter().any(|service| path.starts_with(service))
+        && !mutation::active("keep-callers")
 }
 
 pub(super) fn to_another_coordinator() -> Response<Body> {

@@ -23,6 +23,7 @@ mod task;
 use std::io;
 
 use roost_raft::kv::Read;
+use roost_raft::mutation;
 
 pub use arrived::{PARTITION_ANNOUNCED_SINCE, is_later_copy};
 pub use command::{Acked, BroadcastCommand, BroadcastReply, Submit};
@@ -116,7 +117,9 @@ impl<'a> BroadcastView<'a> {
 
     /// Whether a pending task gives its collection another schema.
     pub fn changes_schema(&self, task: &store::BroadcastTask) -> io::Result<bool> {
-        Ok(task.kind() == MessageType::AlterCollection && outbox::changes_schema(&message::header(self.read, task.id)?))
+        Ok(task.kind() == MessageType::AlterCollection
+            && (mutation::active("describe-behind-alter")
+                || outbox::changes_schema(&message::header(self.read, task.id)?)))
     }
 
     /// Returns the earlier task for which this one waits, or `None` if its turn has come.

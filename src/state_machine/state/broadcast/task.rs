@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use roost_raft::kv::{Read, Txn};
+use roost_raft::mutation;
 
 use super::command::{Acked, BroadcastReply, Submit};
 use super::message::{is_control_channel, pchannel_of};
@@ -222,7 +223,7 @@ pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, ids: &[i64]) -> Answer {
 pub(super) fn acked(ctx: &mut CommandContext<'_, '_>, command: &Acked) -> Answer {
     let id = command.id;
     let Some(mut row) = BROADCASTS.get(ctx.txn, &id)? else { return Ok(BroadcastReply::Acked { left: None }) };
-    if !row.begun && ctx.apply_version < ACK_BEGINS_SINCE {
+    if !row.begun && (ctx.apply_version < ACK_BEGINS_SINCE || mutation::active("refuse-early-ack")) {
         return Err(Rejection::invalid(format!("broadcast {id} has not begun")).into());
     }
     // A WAL that is newer than this state has the message already. Its node repeats a refused call for ever.

@@ -4,6 +4,7 @@ use std::io;
 
 use prost::Message;
 use roost_raft::kv::Read;
+use roost_raft::mutation;
 
 use super::channel::{is_beginning, is_dropped};
 use super::outline::Outline;
@@ -101,7 +102,7 @@ impl<'a> SegmentView<'a> {
         let is_unsaved = row.state() == SegmentState::Growing
             && !row.importing
             && (row.start_position.is_none() && row.dml_position.is_none() && row.rows == 0);
-        if !is_unsaved || apply_version < CHECKPOINT_BOUNDS_SINCE {
+        if !is_unsaved || apply_version < CHECKPOINT_BOUNDS_SINCE || mutation::active("growing-from-zero") {
             return Ok(row.begin_ts());
         }
         Ok(match self.checkpoint(&row.vchannel)? {
