@@ -1,0 +1,95 @@
+//! Keeps the real machine out of what a program learns from files: times, the order in folders, free space, `/proc`.
+
+use std::collections::BTreeMap;
+use std::ffi::{CStr, OsStr};
+use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::{Mutex, PoisonError};
+
+use libc::{DIR, c_char, c_int, dirent64, mode_t, off_t};
+
+use crate::descriptors::{self, DescriptionKind};
+use crate::libc_calls::{real, returned};
+use crate::world::{random_in, read_clock};
+use crate::{MICROSECOND, MILLISECOND, scheduler};
+
+const SYNC_TIME: Range<u64> = 300 * MICROSECOND..2 * MILLISECOND;
+const DISK_BYTES: u64 = 64 << 30;
+const BLOCK_BYTES: u64 = 4096;
+const MEMINFO: &str = "MemTotal: 8388608 kB\n";
+
+/// The entries of each open folder, and how many were read.
+static LISTINGS: Mutex<BTreeMap<usize, (Vec<dirent64>, usize)>> = Mutex::new(BTreeMap::new());
+
+pub unsafe fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+    match CStr::from_ptr(path).to_bytes() {
+        b"/proc/meminfo" => {
+            let fd = libc::memfd_create(c"meminfo".as_ptr(), libc::MFD_CLOEXEC);
+            libc::pwrite(fd, MEMINFO.as_ptr().cast(), MEMINFO.len(), 0);
+            fd
+        }
+        name if name.starts_with(b"/proc/") || name.starts_with(b"/sys/") => returned(Err(libc::ENOENT)),
+        _ if flags & libc::O_CREAT == 0 => real::open(path, flags, mode),
+        _ => descriptors::simulate(DescriptionKind::WritableFile, touch(real::open(path, flags, mode))),
+    }
+}
+
+/// Garbage collection goes by the times of files.
+pub unsafe fn touch(fd: c_int) -> c_int {
+    if fd >= 0 {
+        libc::futimens(fd, [read_clock(libc::CLOCK_REALTIME); 2].as_ptr());
+    }
+    fd
+}
+
+/// The real machine does not lose power. The library of `scripts/chaos` records what a simulated one would keep.
+pub unsafe fn sync(fd: c_int) -> c_int {
+    touch(fd);
+    scheduler::sleep(random_in(SYNC_TIME));
+    0
+}
+
+/// Reserves no real space.
+pub unsafe fn allocate(fd: c_int, mode: c_int, end: off_t) -> c_int {
+    let mut status: libc::stat = std::mem::zeroed();
+    libc::fstat(fd, &raw mut status);
+    if mode == 0 && end > status.st_size { libc::ftruncate(fd, end) } else { 0 }
+}
+
+/// Each folder is a disk that only its own files fill, also sparse ones.
+pub unsafe fn measure_disk(path: *const c_char, disk: *mut libc::statvfs) -> c_int {
+    if real::statvfs(path, disk) != 0 {
+        return -1;
+    }
+    let entries = std::fs::read_dir(OsStr::from_bytes(CStr::from_ptr(path).to_bytes())).into_iter().flatten().flatten();
+    let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    let used: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+    let (disk, free) = (&mut *disk, DISK_BYTES.saturating_sub(used) / BLOCK_BYTES);
+    (disk.f_bsize, disk.f_frsize, disk.f_blocks) = (BLOCK_BYTES, BLOCK_BYTES, DISK_BYTES / BLOCK_BYTES);
+    (disk.f_bfree, disk.f_bavail) = (free, free);
+    0
+}
+
+pub unsafe fn next_entry(folder: *mut DIR) -> *mut dirent64 {
+    let mut listings = LISTINGS.lock().unwrap_or_else(PoisonError::into_inner);
+    let (entries, count) = listings.entry(folder.addr()).or_insert_with(|| (sorted_entries(folder), 0));
+    *count += 1;
+    entries.get_mut(*count - 1).map_or(std::ptr::null_mut(), std::ptr::from_mut)
+}
+
+unsafe fn sorted_entries(folder: *mut DIR) -> Vec<dirent64> {
+    let mut entries = Vec::new();
+    while let Some(entry) = std::ptr::NonNull::new(real::readdir64(folder)) {
+        // An entry ends with its name, before the end of the structure.
+        let mut copy: dirent64 = std::mem::zeroed();
+        (&raw mut copy).cast::<u8>().copy_from(entry.as_ptr().cast(), (*entry.as_ptr()).d_reclen.into());
+        entries.push(copy);
+    }
+    entries.sort_by(|one, other| CStr::from_ptr(one.d_name.as_ptr()).cmp(CStr::from_ptr(other.d_name.as_ptr())));
+    entries
+}
+
+pub unsafe fn close_folder(folder: *mut DIR) -> c_int {
+    LISTINGS.lock().unwrap_or_else(PoisonError::into_inner).remove(&folder.addr());
+    real::closedir(folder)
+}

@@ -1,0 +1,220 @@
+//! Processes: how they join the run, start others, signal them, and end.
+
+use std::cell::Cell;
+use std::ffi::{CStr, CString};
+use std::path::Path;
+use std::ptr::null;
+use std::str::FromStr;
+
+use libc::{c_char, c_int, pid_t};
+
+use crate::descriptors::{self, DescriptorTable};
+use crate::libc_calls::real;
+use crate::scheduler::{self, own_process};
+use crate::world::{self, now, world};
+use crate::{MILLISECOND, NEVER, epoll};
+
+/// The programs whose names begin so join the run. Any other, such as `cp`, runs to its end while the clock stands.
+const SIMULATED_PROGRAMS: [&str; 3] = ["roost", "setpriv", "kill"];
+const START_TIME: u64 = 30 * MILLISECOND;
+const FIRST_PROCESS: u8 = 0;
+
+#[used]
+#[unsafe(link_section = ".init_array")]
+static BEFORE_MAIN: extern "C" fn() = join;
+#[used]
+#[unsafe(link_section = ".fini_array")]
+static AFTER_MAIN: extern "C" fn() = leave;
+
+pub struct Process {
+    /// 0 in a free slot.
+    pub pid: Cell<pid_t>,
+    pub first_thread: Cell<usize>,
+    /// The machine, for cuts of the network.
+    pub host: Cell<u8>,
+    pending_signals: Cell<u64>,
+    pub descriptors: DescriptorTable,
+}
+
+impl Process {
+    pub fn at(slot: u8) -> &'static Process {
+        &world().processes[usize::from(slot)]
+    }
+
+    pub fn own() -> &'static Process {
+        Process::at(own_process())
+    }
+}
+
+fn slot_of(pid: pid_t) -> Option<u8> {
+    world().processes.iter().position(|process| process.pid.get() == pid).map(|slot| slot as u8)
+}
+
+fn variable<T: FromStr>(name: &str) -> Option<T> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+pub fn is_first() -> bool {
+    own_process() == FIRST_PROCESS
+}
+
+extern "C" fn join() {
+    let Some(path) = variable::<String>("LOCKSTEP_WORLD") else { return };
+    if let Err(error) = world::map(Path::new(&path)) {
+        eprintln!("lockstep: {path}: {error}");
+        std::process::abort();
+    }
+    let process = Process::at(variable("LOCKSTEP_PROCESS").unwrap_or_else(begin_run));
+    scheduler::enter(process.first_thread.get());
+    process.host.set(variable("LOCKSTEP_HOST").unwrap_or(0));
+    unsafe { libc::signal(libc::SIGABRT, leave as *const () as libc::sighandler_t) };
+}
+
+fn begin_run() -> u8 {
+    world().random_state.set(variable("LOCKSTEP_SEED").unwrap_or(0));
+    world().scheduler.turn_cost.set(variable("LOCKSTEP_TURN_NS").unwrap_or(1));
+    world().launcher.set(unsafe { libc::getppid() });
+    Process::at(FIRST_PROCESS).pid.set(unsafe { real::getpid() });
+    scheduler::give_turn(scheduler::add_thread(FIRST_PROCESS, 0));
+    FIRST_PROCESS
+}
+
+/// The run ends with its first process.
+pub extern "C" fn leave() {
+    if !scheduler::is_simulated() {
+        return;
+    }
+    if is_first() {
+        let (seconds, turns) = (now() as f64 / 1e9, world().scheduler.turns.get());
+        eprintln!("lockstep: trace {:016x} after {seconds:.3} s and {turns} turns", world().trace.get());
+        return kill_others();
+    }
+    remove(own_process());
+    scheduler::leave([unsafe { real::getpid() }, 0]);
+}
+
+fn remove(slot: u8) {
+    scheduler::remove_threads(slot);
+    descriptors::close_all(Process::at(slot));
+    Process::at(slot).pid.set(0);
+    Process::at(slot).pending_signals.set(0);
+    epoll::note_kernel_event();
+}
+
+fn kill_others() {
+    let own = unsafe { real::getpid() };
+    for pid in world().processes.iter().map(|process| process.pid.get()).filter(|pid| ![0, own].contains(pid)) {
+        unsafe { real::kill(pid, libc::SIGKILL) };
+    }
+}
+
+pub fn abort_run(why: &str) -> ! {
+    let line = format!("lockstep: {why}\n");
+    unsafe { real::write(libc::STDERR_FILENO, line.as_ptr().cast(), line.len()) };
+    kill_others();
+    unsafe { real::_exit(1) }
+}
+
+/// Waits in real time until the kernel has closed the files of a process.
+pub fn await_death(pid: pid_t) {
+    unsafe {
+        let fd = real::syscall(libc::SYS_pidfd_open, pid.into(), 0, 0, 0, 0, 0) as c_int;
+        let mut exit = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
+        while fd >= 0 && real::poll(&raw mut exit, 1, -1) < 0 {}
+        real::close(fd);
+    }
+}
+
+/// `start` is `posix_spawnp` with the given environment, and sets `pid`.
+pub unsafe fn spawn(
+    pid: *mut pid_t,
+    program: &CStr,
+    environment: *const *const c_char,
+    start: impl FnOnce(*const *const c_char) -> c_int,
+) -> c_int {
+    let program = program.to_string_lossy();
+    let name = program.rsplit('/').next().unwrap_or_default();
+    let joins = SIMULATED_PROGRAMS.iter().any(|prefix| name.starts_with(prefix));
+    let slot = joins.then(|| slot_of(0).unwrap_or_else(|| abort_run("too many processes")));
+    if let Some(slot) = slot {
+        Process::at(slot).first_thread.set(scheduler::add_thread(slot, START_TIME));
+    }
+    let variables = child_environment(environment, slot);
+    let pointers: Vec<_> = variables.iter().map(|variable| variable.as_ptr()).chain([null()]).collect();
+    let error = start(pointers.as_ptr());
+    match (slot, error) {
+        (Some(slot), 0) => Process::at(slot).pid.set(*pid),
+        (Some(slot), _) => scheduler::remove_threads(slot),
+        (None, 0) => await_death(*pid),
+        (None, _) => {}
+    }
+    error
+}
+
+/// A library that the parent preloads into its child comes first, and reaches this one in place of libc.
+unsafe fn child_environment(given: *const *const c_char, slot: Option<u8>) -> Vec<CString> {
+    let pointers = (0..).map(|index| *given.add(index)).take_while(|pointer| !pointer.is_null());
+    let mut all: Vec<String> = pointers.map(|pointer| CStr::from_ptr(pointer).to_string_lossy().into_owned()).collect();
+    let preloaded = all.iter().find_map(|one| one.strip_prefix("LD_PRELOAD=")).unwrap_or_default().to_owned();
+    all.retain(|one| !["LD_PRELOAD=", "LOCKSTEP_WORLD=", "LOCKSTEP_PROCESS="].iter().any(|name| one.starts_with(name)));
+    if let Some(slot) = slot {
+        let own = |name| variable::<String>(name).unwrap_or_default();
+        all.push(format!("LD_PRELOAD={preloaded} {}", own("LD_PRELOAD")));
+        all.push(format!("LOCKSTEP_WORLD={}", own("LOCKSTEP_WORLD")));
+        all.push(format!("LOCKSTEP_PROCESS={slot}"));
+    }
+    all.into_iter().filter_map(|one| CString::new(one).ok()).collect()
+}
+
+/// The new program keeps the turn.
+pub unsafe fn exec(program: *const c_char, arguments: *const *const c_char) -> ! {
+    let process = Process::own();
+    descriptors::close_all(process);
+    process.first_thread.set(scheduler::remove_sibling_threads());
+    scheduler::give_turn(process.first_thread.get());
+    real::execvp(program, arguments);
+    abort_run(&format!("cannot execute {:?}", CStr::from_ptr(program)))
+}
+
+pub unsafe fn kill(pid: pid_t, signal: c_int) -> c_int {
+    let Some(slot) = slot_of(pid).filter(|_| pid > 0 && signal > 0) else { return real::kill(pid, 0) };
+    match signal {
+        libc::SIGKILL => {
+            real::kill(pid, signal);
+            await_death(pid);
+            remove(slot);
+        }
+        libc::SIGSTOP | libc::SIGCONT => scheduler::set_stopped(slot, signal == libc::SIGSTOP),
+        _ => {
+            Process::at(slot).pending_signals.update(|pending| pending | 1 << signal);
+            scheduler::interrupt(slot);
+        }
+    }
+    0
+}
+
+/// A process sends itself the signals of others, so that their handlers run in its turn.
+pub fn raise_pending_signals() {
+    let pending = &Process::own().pending_signals;
+    while pending.get() != 0 {
+        let signal = pending.get().trailing_zeros() as c_int;
+        pending.update(|pending| pending & (pending - 1));
+        unsafe {
+            let mut action: libc::sigaction = std::mem::zeroed();
+            libc::sigaction(signal, null(), &raw mut action);
+            if action.sa_sigaction == libc::SIG_DFL {
+                leave();
+            }
+            libc::raise(signal);
+        }
+    }
+}
+
+pub unsafe fn waitpid(pid: pid_t, status: *mut c_int, options: c_int) -> pid_t {
+    loop {
+        match real::waitpid(pid, status, options | libc::WNOHANG) {
+            0 if options & libc::WNOHANG == 0 => epoll::await_kernel_event(NEVER),
+            outcome => return outcome,
+        }
+    }
+}

@@ -1,0 +1,354 @@
+//! TCP over IPv4 between the processes of the run. Bytes arrive late and in order. A cut holds them back until it
+//! heals, as retransmissions would, or until the socket's `TCP_USER_TIMEOUT` ends the connection.
+
+use std::cell::{Cell, UnsafeCell};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::Range;
+
+use libc::{EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLRDHUP, c_int};
+
+use crate::descriptors::{Description, DescriptionKind};
+use crate::epoll::notify;
+use crate::processes::Process;
+use crate::scheduler::{self, WaitKey};
+use crate::world::{DESCRIPTIONS_MAX, now, random_in, trace_bytes, world};
+use crate::{MICROSECOND, NEVER, SysResult};
+
+const WINDOW_BYTES: usize = 256 << 10;
+const LATENCY: Range<u64> = 50 * MICROSECOND..400 * MICROSECOND;
+const EPHEMERAL_PORTS: Range<u16> = 32_768..61_000;
+
+pub struct Network {
+    ports_taken: Cell<u16>,
+    /// By sending and receiving host.
+    cuts: [[Cell<bool>; 256]; 256],
+    /// What each socket has not read yet, whether it has arrived or not.
+    windows: [UnsafeCell<[u8; WINDOW_BYTES]>; DESCRIPTIONS_MAX],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+enum SocketState {
+    Closed,
+    Bound,
+    Listening,
+    Connecting,
+    Established,
+}
+
+/// How much of a connection's incoming half there is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct StreamEnd {
+    offset: usize,
+    has_fin: bool,
+    has_reset: bool,
+}
+
+pub struct Socket {
+    pub is_nonblocking: Cell<bool>,
+    /// Such a socket can only be bound.
+    pub is_udp: Cell<bool>,
+    pub user_timeout: Cell<u64>,
+    pub resets_on_close: Cell<bool>,
+    pub error: Cell<c_int>,
+    pub local: Cell<SocketAddrV4>,
+    remote: Cell<SocketAddrV4>,
+    state: Cell<SocketState>,
+    /// The own host, and that of the peer.
+    hosts: Cell<[u8; 2]>,
+    peer: Cell<usize>,
+    /// A listener and the connections that it has not accepted form a chain.
+    next_in_backlog: Cell<usize>,
+    has_sent_fin: Cell<bool>,
+    read_offset: Cell<usize>,
+    arrived: Cell<StreamEnd>,
+    in_flight: Cell<StreamEnd>,
+    arrival_time: Cell<u64>,
+    cut_since: Cell<u64>,
+}
+
+fn is_cut(from: u8, to: u8) -> bool {
+    world().network.cuts[usize::from(from)][usize::from(to)].get()
+}
+
+fn sockets() -> impl Iterator<Item = &'static Description> {
+    Description::all().filter(|one| one.kind.get() == DescriptionKind::Socket)
+}
+
+/// For the program that leads the run: stops all packets from one `LOCKSTEP_HOST` to another, or lets them pass again.
+#[unsafe(no_mangle)]
+extern "C" fn lockstep_cut(from: u8, to: u8, is_cut: bool) {
+    for one in sockets().filter(|one| [[from, to], [to, from]].contains(&one.socket.hosts.get())) {
+        one.advance();
+        one.socket.cut_since.set(now());
+        notify(one, now());
+    }
+    world().network.cuts[usize::from(from)][usize::from(to)].set(is_cut);
+}
+
+fn bound_to(address: SocketAddrV4, is_udp: bool) -> Option<&'static Description> {
+    sockets().find(|one| {
+        let local = one.socket.local.get();
+        matches!(one.socket.state.get(), SocketState::Bound | SocketState::Listening)
+            && (local.port(), one.socket.is_udp.get()) == (address.port(), is_udp)
+            && (local.ip() == address.ip() || local.ip().is_unspecified() || address.ip().is_unspecified())
+    })
+}
+
+fn ephemeral_port() -> u16 {
+    let taken = &world().network.ports_taken;
+    taken.update(|count| (count + 1) % (EPHEMERAL_PORTS.end - EPHEMERAL_PORTS.start));
+    EPHEMERAL_PORTS.start + taken.get()
+}
+
+impl Socket {
+    fn is_cut_either_way(&self) -> bool {
+        let [own, other] = self.hosts.get();
+        is_cut(own, other) || is_cut(other, own)
+    }
+
+    fn next_arrival(&self) -> u64 {
+        let [own, other] = self.hosts.get();
+        if self.in_flight == self.arrived || is_cut(other, own) { NEVER } else { self.arrival_time.get() }
+    }
+
+    fn timeout(&self) -> u64 {
+        let runs = self.user_timeout.get() > 0 && self.is_cut_either_way() && !self.arrived.get().has_reset;
+        if runs { self.cut_since.get() + self.user_timeout.get() } else { NEVER }
+    }
+
+    pub fn peer_address(&self) -> SysResult<SocketAddrV4> {
+        if self.state.get() == SocketState::Established { Ok(self.remote.get()) } else { Err(libc::ENOTCONN) }
+    }
+}
+
+impl Description {
+    pub fn bind(&self, mut address: SocketAddrV4) -> SysResult<c_int> {
+        if !address.ip().is_loopback() && !address.ip().is_unspecified() {
+            return Err(libc::EADDRNOTAVAIL);
+        }
+        if address.port() == 0 {
+            address.set_port(ephemeral_port());
+        } else if bound_to(address, self.socket.is_udp.get()).is_some() {
+            return Err(libc::EADDRINUSE);
+        }
+        self.socket.local.set(address);
+        self.socket.hosts.set([Process::own().host.get(); 2]);
+        self.socket.state.set(SocketState::Bound);
+        Ok(0)
+    }
+
+    pub fn listen(&self) -> SysResult<c_int> {
+        self.socket.state.set(SocketState::Listening);
+        Ok(0)
+    }
+
+    pub fn connect(&self, address: SocketAddrV4) -> SysResult<c_int> {
+        let socket = &self.socket;
+        if socket.state.get() == SocketState::Closed {
+            self.bind(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0))?;
+        }
+        socket.remote.set(address);
+        socket.state.set(SocketState::Connecting);
+        socket.arrival_time.set(now() + random_in(LATENCY));
+        if socket.is_nonblocking.get() {
+            return Err(libc::EINPROGRESS);
+        }
+        self.blocking(|| if self.readiness() == 0 { Err(libc::EAGAIN) } else { Ok(()) })?;
+        socket.peer_address().map(|_| 0).map_err(|_| socket.error.take())
+    }
+
+    fn shake_hands(&self) {
+        let socket = &self.socket;
+        let listens = |bound: &&Description| bound.socket.state.get() == SocketState::Listening;
+        let Some(listener) = bound_to(socket.remote.get(), false).filter(listens) else {
+            socket.error.set(libc::ECONNREFUSED);
+            return socket.state.set(SocketState::Closed);
+        };
+        let [own, other] = [socket.hosts.get()[0], listener.socket.hosts.get()[0]];
+        socket.hosts.set([own, other]);
+        if socket.is_cut_either_way() {
+            return;
+        }
+        let accepted = Description::create(DescriptionKind::Socket);
+        accepted.socket.hosts.set([other, own]);
+        accepted.socket.local.set(socket.remote.get());
+        accepted.socket.remote.set(socket.local.get());
+        for (end, peer) in [(self, accepted), (accepted, self)] {
+            end.socket.peer.set(peer.id.get());
+            end.socket.state.set(SocketState::Established);
+        }
+        let backlog = std::iter::successors(Some(listener), |one| Description::at(one.socket.next_in_backlog.get()));
+        backlog.last().unwrap_or(listener).socket.next_in_backlog.set(accepted.id.get());
+        notify(listener, now());
+    }
+
+    pub fn accept(&self) -> SysResult<&'static Description> {
+        if self.socket.state.get() != SocketState::Listening {
+            return Err(libc::EINVAL);
+        }
+        let first = Description::at(self.socket.next_in_backlog.get()).ok_or(libc::EAGAIN)?;
+        self.socket.next_in_backlog.set(first.socket.next_in_backlog.take());
+        Ok(first)
+    }
+
+    fn peer(&self) -> Option<&'static Description> {
+        Description::at(self.socket.peer.get())
+    }
+
+    fn window(&self) -> *mut u8 {
+        world().network.windows[self.id.get()].get().cast()
+    }
+
+    fn room(&self) -> usize {
+        WINDOW_BYTES - self.socket.in_flight.get().offset
+    }
+
+    /// Sends something to this socket. It joins what is in flight already.
+    fn deliver(&self, change: impl FnOnce(&mut StreamEnd)) {
+        let mut end = self.socket.in_flight.get();
+        if end == self.socket.arrived.get() {
+            self.socket.arrival_time.set(now() + random_in(LATENCY));
+            notify(self, self.socket.arrival_time.get());
+        }
+        change(&mut end);
+        self.socket.in_flight.set(end);
+    }
+
+    /// Catches up with the clock.
+    fn advance(&self) {
+        let socket = &self.socket;
+        if socket.state.get() == SocketState::Connecting && socket.arrival_time.get() <= now() {
+            self.shake_hands();
+        }
+        if socket.next_arrival() <= now() {
+            socket.arrived.set(socket.in_flight.get());
+        }
+        if socket.timeout() <= now() {
+            self.disconnect(true);
+            socket.arrived.update(|end| StreamEnd { has_reset: true, ..end });
+            socket.in_flight.set(socket.arrived.get());
+        }
+    }
+
+    pub fn next_change(&self) -> u64 {
+        match self.socket.state.get() {
+            SocketState::Connecting if !self.socket.is_cut_either_way() => self.socket.arrival_time.get(),
+            _ => self.socket.next_arrival().min(self.socket.timeout()),
+        }
+    }
+
+    pub fn readiness(&self) -> c_int {
+        self.advance();
+        let (socket, arrived) = (&self.socket, self.socket.arrived.get());
+        let flag = |is_set: bool, flags: c_int| if is_set { flags } else { 0 };
+        match socket.state.get() {
+            SocketState::Bound | SocketState::Connecting => 0,
+            SocketState::Listening => flag(socket.next_in_backlog.get() != 0, EPOLLIN),
+            SocketState::Established if !arrived.has_reset => {
+                flag(arrived.offset > socket.read_offset.get(), EPOLLIN)
+                    | flag(arrived.has_fin, EPOLLIN | EPOLLRDHUP)
+                    | flag(socket.has_sent_fin.get() || self.peer().is_none_or(|peer| peer.room() > 0), EPOLLOUT)
+            }
+            _ => EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLHUP | EPOLLERR,
+        }
+    }
+
+    pub fn await_change(&self, deadline: u64) {
+        scheduler::wait(WaitKey::Description(self.id.get()), deadline.min(self.next_change()));
+    }
+
+    pub fn blocking<T>(&self, mut attempt: impl FnMut() -> SysResult<T>) -> SysResult<T> {
+        loop {
+            self.advance();
+            match attempt() {
+                Err(libc::EAGAIN) if !self.socket.is_nonblocking.get() => self.await_change(NEVER),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    pub fn send(&self, bytes: &[u8]) -> SysResult<isize> {
+        self.socket.peer_address()?;
+        if self.socket.has_sent_fin.get() || self.socket.arrived.get().has_reset {
+            return Err(libc::EPIPE);
+        }
+        let Some(peer) = self.peer() else {
+            self.deliver(|end| end.has_reset = true);
+            return Ok(bytes.len() as isize);
+        };
+        if peer.room() == 0 {
+            return Err(libc::EAGAIN);
+        }
+        let bytes = &bytes[..bytes.len().min(peer.room())];
+        trace_bytes(bytes);
+        unsafe { peer.window().add(peer.socket.in_flight.get().offset).copy_from(bytes.as_ptr(), bytes.len()) };
+        peer.deliver(|end| end.offset += bytes.len());
+        Ok(bytes.len() as isize)
+    }
+
+    pub fn receive(&self, buffer: &mut [u8], peeks: bool) -> SysResult<isize> {
+        let socket = &self.socket;
+        socket.peer_address()?;
+        let (offset, arrived) = (socket.read_offset.get(), socket.arrived.get());
+        if offset == arrived.offset && !arrived.has_fin {
+            return Err(if arrived.has_reset { libc::ECONNRESET } else { libc::EAGAIN });
+        }
+        let count = buffer.len().min(arrived.offset - offset);
+        unsafe { self.window().add(offset).copy_to(buffer.as_mut_ptr(), count) };
+        if !peeks {
+            socket.read_offset.set(offset + count);
+            self.reopen_window();
+        }
+        Ok(count as isize)
+    }
+
+    fn reopen_window(&self) {
+        let socket = &self.socket;
+        if socket.read_offset.get() == socket.in_flight.get().offset {
+            if let Some(peer) = self.peer().filter(|_| self.room() == 0) {
+                notify(peer, now());
+            }
+            socket.read_offset.set(0);
+            socket.arrived.update(|end| StreamEnd { offset: 0, ..end });
+            socket.in_flight.update(|end| StreamEnd { offset: 0, ..end });
+        }
+    }
+
+    pub fn shutdown(&self, how: c_int) -> SysResult<c_int> {
+        notify(self, now());
+        if self.socket.state.get() == SocketState::Listening {
+            self.close_socket();
+            return Ok(0);
+        }
+        self.socket.peer_address()?;
+        if how != libc::SHUT_RD {
+            self.socket.has_sent_fin.set(true);
+            self.peer().inspect(|peer| peer.deliver(|end| end.has_fin = true));
+        }
+        if how != libc::SHUT_WR {
+            self.deliver(|end| end.has_fin = true);
+        }
+        Ok(0)
+    }
+
+    pub fn close_socket(&self) {
+        while let Ok(waiting) = self.accept() {
+            waiting.disconnect(true);
+            waiting.release();
+        }
+        let has_unread = self.socket.arrived.get().offset > self.socket.read_offset.get();
+        self.disconnect(has_unread || self.socket.resets_on_close.get());
+        self.socket.state.set(SocketState::Closed);
+    }
+
+    fn disconnect(&self, resets: bool) {
+        let Some(peer) = Description::at(self.socket.peer.take()) else { return };
+        peer.socket.peer.set(0);
+        // What a cut has held back is never sent again.
+        if resets && peer.socket.next_arrival() == NEVER {
+            peer.socket.in_flight.set(peer.socket.arrived.get());
+        }
+        peer.deliver(|end| if resets { end.has_reset = true } else { end.has_fin = true });
+    }
+}
