@@ -67,7 +67,7 @@ impl Component {
         }
         let reads = self.node.reads();
         reads.file_resources.check(request.schema.as_ref())?;
-        reads.segments.load(&self.node.world.store, request, info, self.node.is_3())?;
+        reads.segments.load(&self.node, request, info)?;
         reads.touch();
         Ok(())
     }

@@ -90,6 +90,7 @@ pub mod code {
     pub const CHANNEL_NOT_FOUND: i32 = 500;
     pub const CHANNEL_NOT_AVAILABLE: i32 = 503;
     pub const SEGMENT_NOT_FOUND: i32 = 600;
+    pub const SEGMENT_REQUEST_RESOURCE_FAILED: i32 = 605;
     pub const INDEX_NOT_FOUND: i32 = 700;
     pub const NODE_NOT_FOUND: i32 = 901;
     pub const ENGINE: i32 = 2000;

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use super::indexes::Indexes;
 use super::{Refusal, code};
 use crate::engine;
+use crate::node::Node;
 use crate::store::{Row, Store, committed};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
@@ -26,13 +27,9 @@ struct Loaded {
 
 impl Segments {
     /// Loads one segment, or a further part of one that is here. A part of a missing segment is ignored.
-    pub fn load(
-        &self,
-        store: &Store,
-        request: &LoadSegmentsRequest,
-        info: &SegmentLoadInfo,
-        is_3: bool,
-    ) -> Result<(), Refusal> {
+    pub fn load(&self, node: &Node, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), Refusal> {
+        let (store, is_3) = (&node.world.store, node.is_3());
+        let is_full = node.metrics().memory_percent >= 100;
         if is_3 && request.load_scope() == LoadScope::Index {
             return Err(Refusal(code::OTHER, "load scope 2 is no longer supported".to_owned()));
         }
@@ -56,6 +53,10 @@ impl Segments {
         }
         if request.load_scope() != LoadScope::Full {
             return Ok(());
+        }
+        if is_full {
+            let reason = "segment request resource failed[resourceType=Memory]";
+            return Err(Refusal(code::SEGMENT_REQUEST_RESOURCE_FAILED, reason.to_owned()));
         }
         let rows = rows(store, info)?;
         if i64::try_from(rows.len()) != Ok(info.num_of_rows) {
