@@ -29,7 +29,7 @@ impl Delegator {
         let reads = worker.reads();
         let (segment, delete_files) = (info.segment_id, info.deltalogs.iter().flat_map(|group| &group.binlogs).count());
         tracing::debug!(segment, worker = request.dst_node_id, delete_files, "loading");
-        reads.segments.load(&worker, request, info)?;
+        reads.segments.load(worker, request, info)?;
         reads.touch();
         if routes {
             let route = (request.dst_node_id, request.version, info.partition_id);
