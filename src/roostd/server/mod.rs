@@ -77,8 +77,8 @@ const TRANSFER_WAIT: Duration = Duration::from_secs(2);
 pub enum Error {
     #[error("cannot listen on {address} (listen.{key}): {source}")]
     Bind { key: &'static str, address: SocketAddr, source: io::Error },
-    #[error("reflection: {0}")]
-    Reflection(#[from] tonic_reflection::server::Error),
+    #[error("the compiled descriptors cannot be decoded: {0}")]
+    Decode(#[from] prost::DecodeError),
     #[error("the compiled descriptors are damaged: {0}")]
     Descriptors(#[from] prost_reflect::DescriptorError),
     /// The replica cannot continue: its disk failed, or the cluster made this node stop.
@@ -153,14 +153,14 @@ pub async fn run(
     let (health, health_task) = services::health(&node);
     let mut components: JoinSet<_> = node.components.iter().map(|part| part.serve(calls_stop.clone())).collect();
 
-    let client = services::client(&node, health.clone())?;
+    let client = services::client(&node, health.clone());
     // HTTP/1 is for Milvus' REST API, and for what etcd serves by it. The ingress rejects it for everything else.
     let json =
         node.etcd.api.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
     let client = JsonLayer(json).around(ingress(Side::Client).around(client.prepare()));
     let client = tokio::spawn(listeners.client.serve(client, stopped(&calls_stop)));
 
-    let internal = ingress(Side::Internal).around(services::internal(&node, health)?.prepare());
+    let internal = ingress(Side::Internal).around(services::internal(&node, health).prepare());
     let in_process = Internal::new(internal.clone());
     let for_operators = management::router(&node, in_process.clone()).merge(console::router(&node, in_process));
     let internal = node.internal_secret.clone().around(node.addressee.clone().around(internal));

@@ -1,6 +1,6 @@
 //! The services of each listener, with their message limits.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use roost_core::cluster::method_table::Api;
 use roost_core::limits;
@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health as HealthApi, HealthServer};
 use tonic_reflection::server::Error as ReflectionError;
+use tower::ServiceExt;
 
 use super::node::Node;
 use crate::server::http;
@@ -25,8 +26,10 @@ const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
 
 const HEALTH: &str = "grpc.health.v1.Health";
+/// The current version, and the older one that many tools still use.
+const REFLECTION: [&str; 2] = ["grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
 
-pub(super) fn client(node: &Node, health: HealthServer<impl HealthApi>) -> Result<Routes, ReflectionError> {
+pub(super) fn client(node: &Node, health: HealthServer<impl HealthApi>) -> Routes {
     let milvus = limited!(MilvusServiceServer<_>, node.gateway.clone());
     let mut routes = Routes::new(ListingLayer(Arc::new(node.gateway.clone())).around(milvus)).add_service(health);
     let guard = node.etcd.api.as_ref().map(|etcd| etcd.guard().clone());
@@ -39,12 +42,12 @@ pub(super) fn client(node: &Node, health: HealthServer<impl HealthApi>) -> Resul
     if let Some(etcd) = &node.etcd.api {
         routes = etcd.add_to(routes);
     }
-    reflecting(routes, &node.service_names(&[Api::Milvus, Api::Etcd]))
+    reflecting(routes, node.service_names(&[Api::Milvus, Api::Etcd]))
 }
 
-pub(super) fn internal(node: &Node, health: HealthServer<impl HealthApi>) -> Result<Routes, ReflectionError> {
+pub(super) fn internal(node: &Node, health: HealthServer<impl HealthApi>) -> Routes {
     let routes = node.components.iter().fold(Routes::new(health), |routes, component| component.add_to(routes));
-    reflecting(routes, &node.service_names(&[Api::Internal]))
+    reflecting(routes, node.service_names(&[Api::Internal]))
 }
 
 /// Returns Raft's services and all services whose calls may be forwarded.
@@ -56,8 +59,26 @@ pub(super) fn peer(node: &Node, raft: Routes) -> Routes {
     node.components.iter().fold(routes, |routes, component| component.add_to(routes))
 }
 
-/// Adds reflection in two versions: the current one, and the older one that many tools still use.
-fn reflecting(routes: Routes, names: &[&str]) -> Result<Routes, ReflectionError> {
+/// Adds reflection. Its first call builds it, because that takes as much CPU as all the rest of a start.
+fn reflecting(routes: Routes, names: Vec<&'static str>) -> Routes {
+    let lazy = Arc::new(LazyLock::new(move || {
+        reflection(&names).inspect_err(|error| tracing::error!(%error, "cannot serve reflection")).unwrap_or_default()
+    }));
+    let service = tower::service_fn(move |request: axum::extract::Request| {
+        let lazy = lazy.clone();
+        async move {
+            let built: Routes = tokio::task::spawn_blocking(move || Routes::clone(&lazy)).await.unwrap_or_default();
+            built.into_axum_router().oneshot(request).await
+        }
+    });
+    let mut router = routes.into_axum_router();
+    for name in REFLECTION {
+        router = router.route_service(&format!("/{name}/{{*rest}}"), service.clone());
+    }
+    Routes::from(router)
+}
+
+fn reflection(names: &[&str]) -> Result<Routes, ReflectionError> {
     let builder = || {
         let all = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(DOCUMENTED_DESCRIPTOR_SET)
@@ -65,7 +86,7 @@ fn reflecting(routes: Routes, names: &[&str]) -> Result<Routes, ReflectionError>
             .with_service_name(HEALTH);
         names.iter().fold(all, |builder, name| builder.with_service_name(*name))
     };
-    Ok(routes.add_service(builder().build_v1()?).add_service(builder().build_v1alpha()?))
+    Ok(Routes::new(builder().build_v1()?).add_service(builder().build_v1alpha()?))
 }
 
 /// Returns the gRPC health service and the task that keeps it up to date.

@@ -12,7 +12,8 @@ use std::sync::{Arc, OnceLock};
 
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
-use prost_reflect::{DescriptorError, DescriptorPool};
+use prost::Message;
+use prost_reflect::DescriptorPool;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use roost_core::pb;
 use roost_core::rpc::json::JsonMethod;
@@ -49,11 +50,11 @@ pub struct JsonGateway {
 }
 
 impl JsonGateway {
-    pub fn new(ingress: Arc<Ingress>, guard: Guard) -> Result<Arc<Self>, DescriptorError> {
+    pub fn new(ingress: Arc<Ingress>, guard: Guard) -> Result<Arc<Self>, crate::server::Error> {
         // The descriptors of Milvus' messages would take megabytes of memory.
-        let of_etcd = |file: &&FileDescriptorProto| ETCD.iter().chain(&ETCD_MESSAGES).any(|of| *of == file.package());
-        let all = DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET)?;
-        let file = all.file_descriptor_protos().filter(of_etcd).cloned().collect();
+        let of_etcd = |file: &FileDescriptorProto| ETCD.iter().chain(&ETCD_MESSAGES).any(|of| *of == file.package());
+        let all = FileDescriptorSet::decode(pb::FILE_DESCRIPTOR_SET)?;
+        let file = all.file.into_iter().filter(of_etcd).collect();
         let pool = DescriptorPool::from_file_descriptor_set(FileDescriptorSet { file })?;
         let method = |(path, service, name): &(&'static str, &str, &str)| {
             Some((*path, Arc::new(JsonMethod::find(&pool, service, name)?)))
