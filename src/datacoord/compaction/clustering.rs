@@ -34,6 +34,10 @@ pub(super) async fn run(shared: &Shared) {
 
 /// Ends the clusterings that are ready. An error of one does not stop the others.
 async fn look(shared: &Shared) -> Result<(), String> {
+    // Usually there is none, which is not worth waking another thread.
+    if shared.leader.view().is_ok_and(|view| view.tasks().clusterings(None).is_ok_and(|all| all.is_empty())) {
+        return Ok(());
+    }
     let mut result = Ok(());
     for (clustering, sorted) in shared.leader.read(ready).await.map_err(|error| error.to_string())? {
         result = result.and(end(shared, clustering, &sorted).await);

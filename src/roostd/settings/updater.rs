@@ -107,9 +107,11 @@ impl SettingsUpdater {
     /// Never returns.
     async fn follow_store_keys(self: &Arc<Self>) {
         let (mut readings, mut reported) = (Settling::default(), None);
+        let mut reconfigured = self.config.changes();
         loop {
             tokio::time::sleep(SECRET_FILES_INTERVAL).await;
             if !self.config.get().object_storage.has_key_files() {
+                let _ = reconfigured.changed().await;
                 continue;
             }
             let updater = self.clone();

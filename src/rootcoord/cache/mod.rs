@@ -40,7 +40,7 @@ const HINT_BYTES: usize = 64;
 const LISTINGS_PART: u64 = 4;
 /// A year. Nodes are upgraded more often.
 const FOR_EVER: Duration = Duration::from_secs(365 * 86_400);
-/// Interval between applications of events without readers, so that few events are pending.
+/// How long events are gathered before they are applied without readers, so that few events are pending.
 const APPLY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The descriptions of a collection for both kinds of callers.
@@ -231,9 +231,19 @@ impl MetadataCache {
         loop {
             tokio::select! {
                 _ = shutdown.requested() => return,
-                () = tokio::time::sleep(APPLY_INTERVAL) => self.apply_events(&mut self.feed.lock()),
+                () = self.apply_and_wait() => {}
             }
         }
+    }
+
+    /// Applies the pending events, and returns when further ones are due.
+    async fn apply_and_wait(&self) {
+        // Readers need the cache's own feed meanwhile.
+        let mut arrivals = self.replica.changes();
+        self.apply_events(&mut self.feed.lock());
+        arrivals.next().await;
+        drop(arrivals);
+        tokio::time::sleep(APPLY_INTERVAL).await;
     }
 }
 
