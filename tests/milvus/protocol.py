@@ -46,9 +46,9 @@ def request_type(method: str) -> Any:
         return message_type("unknown")
 
 
-def ask(port: int, method: str, **fields: object) -> Any:
+def ask(port: int, method: str, seconds: float = PATIENCE_SECONDS, /, **fields: object) -> Any:
     """Calls package.Service/Method at a port of this machine."""
     reply = message_type(pool().FindMethodByName(method.replace("/", ".")).output_type.full_name)
     request = request_type(method)(**fields).SerializeToString()
     with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
-        return reply.FromString(channel.unary_unary(f"/{method}")(request, timeout=PATIENCE_SECONDS))
+        return reply.FromString(channel.unary_unary(f"/{method}")(request, timeout=seconds))
