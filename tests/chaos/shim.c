@@ -29,6 +29,8 @@ struct control {
     int64_t disk_hangs;
     /* While it is set, those reads fail as on a bad sector. */
     int64_t disk_is_unreadable;
+    /* Until the program starts again, those reads fail (1) or return a flipped bit (2). */
+    int64_t spoiled_reads;
 };
 
 static volatile struct control *control;
@@ -145,9 +147,13 @@ static void wait_for_disk(void) {
 ssize_t pread(int fd, void *data, size_t length, off_t offset) {
     if (!real_syscall) find_real();
     wait_for_disk();
-    if (!control || !control->disk_is_unreadable) return real_syscall(SYS_pread64, fd, data, length, offset);
-    errno = EIO;
-    return -1;
+    if (control && (control->disk_is_unreadable || control->spoiled_reads == 1)) {
+        errno = EIO;
+        return -1;
+    }
+    ssize_t count = real_syscall(SYS_pread64, fd, data, length, offset);
+    if (control && control->spoiled_reads == 2 && count > 0) ((char *)data)[count / 2] ^= 0x10;
+    return count;
 }
 
 /* Rust's name for the same call. */
@@ -207,10 +213,11 @@ __attribute__((constructor)) static void begin(void) {
     find_real();
     clock_source = getenv("ROOST_SHIM_CLOCKSOURCE");
     const char *path = getenv("ROOST_SHIM_CONTROL");
-    int fd = path ? open(path, O_RDONLY | O_CLOEXEC, 0) : -1;
+    int fd = path ? open(path, O_RDWR | O_CLOEXEC, 0) : -1;
     if (fd >= 0) {
-        void *map = mmap(NULL, sizeof(struct control), PROT_READ, MAP_SHARED, fd, 0);
+        void *map = mmap(NULL, sizeof(struct control), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
         if (map != MAP_FAILED) control = map;
+        if (control) control->spoiled_reads = 0;
         close(fd);
         bend_vdso();
     }

@@ -84,17 +84,20 @@ struct Options {
     #[command(flatten)]
     lifecycle: lifecycle::Options,
     /// Data directory of the nodes.
-    #[arg(long, value_name = "DIRECTORY", default_value = "/tmp")]
+    #[arg(long, value_name = "DIRECTORY", default_value_os_t = std::env::temp_dir())]
     data: PathBuf,
     /// The server under test. `roostctl` must be beside it.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "CHAOS_ROOSTD")]
     roostd: PathBuf,
     /// Directory with the roostd of a released version. The run begins with it and upgrades node by node.
     #[arg(long, value_name = "DIRECTORY", env = "ROOST_RELEASED_PROGRAMS")]
     released: Option<PathBuf>,
     /// Program for simulated worker nodes; without it there are none.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "CHAOS_ROOST_SIM")]
     roost_sim: Option<PathBuf>,
+    /// The compiled `shim.c`.
+    #[arg(long, hide = true, env = "CHAOS_SHIM")]
+    shim: Option<PathBuf>,
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -105,7 +108,8 @@ async fn main() -> Result<ExitCode> {
         bail!("the released program {} does not exist", missing.display());
     }
     let tools = tempfile::tempdir()?;
-    let shim = shim::compile(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/shim.c")), tools.path())?;
+    let compile = || shim::compile(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/shim.c")), tools.path());
+    let shim = options.shim.clone().map_or_else(compile, Ok)?;
     let seed = options.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000));
     let roostd = options.roostd.clone();
     let program = Program { roostd, shim, mutation: None, trust_clock: false, settings: Vec::new() };
@@ -115,7 +119,10 @@ async fn main() -> Result<ExitCode> {
     }
     if options.lifecycle.is_chosen() {
         let Some(sim) = options.roost_sim else { bail!("--lifecycle needs --roost-sim") };
-        let tools = lifecycle::Tools { program, released, sim, data: options.data };
+        let settings = Vec::from_iter(std::env::var("CHAOS_LOG").map(|filter| ("ROOST_LOG_LEVEL", filter)));
+        let program = Program { mutation: options.lifecycle.fault.clone(), settings, ..program };
+        let has_real_nodes = options.lifecycle.real_nodes;
+        let tools = lifecycle::Tools { program, released, sim, has_real_nodes, data: options.data };
         return lifecycle::run(&options.lifecycle, &tools, seed, Duration::from_secs(options.seconds)).await;
     }
     eprintln!("==> chaos with seed {seed}");

@@ -14,8 +14,8 @@ use crate::support::config::Settings;
 
 /// Number of log lines shown when a node fails.
 const LOG_LINES_SHOWN: usize = 12;
-/// Size of the control file: ten numbers.
-const CONTROL_BYTES: usize = 80;
+/// Size of the control file: eleven numbers.
+const CONTROL_BYTES: usize = 88;
 /// The file from which a node installs a snapshot.
 const INSTALLED_FROM: &str = "installing.snapshot";
 /// The kernel's clock source: one that shows a hypervisor's pauses, and one that hides them.
@@ -42,6 +42,8 @@ pub struct Node {
     pub roostd: PathBuf,
     /// Variables for the next start.
     pub variables: Settings,
+    /// Whether other programs change the disk of the stopped node. All of it then counts as synced at a start.
+    pub has_shared_disk: bool,
     /// `PORT=PORT,...`: the proxy's port for each peer's port.
     routes: String,
     control: File,
@@ -85,6 +87,7 @@ impl Node {
             roostd: program.roostd.clone(),
             program,
             variables: Vec::new(),
+            has_shared_disk: false,
             routes,
             control,
             child: None,
@@ -111,7 +114,7 @@ impl Node {
         self.home.join("journal")
     }
 
-    fn log(&self) -> PathBuf {
+    pub fn log(&self) -> PathBuf {
         self.home.join(format!("node{}.log", self.id))
     }
 
@@ -119,7 +122,9 @@ impl Node {
         if self.runs()? {
             return Ok(());
         }
-        if self.journal().exists() {
+        if self.has_shared_disk {
+            Journal::of_disk(&self.data_dir())?.write(&self.journal())?;
+        } else if self.journal().exists() {
             Journal::read(&self.journal())?.write(&self.journal())?;
         }
         let log = OpenOptions::new().create(true).append(true).open(self.log())?;
@@ -140,6 +145,7 @@ impl Node {
             .env("ROOST_SHIM_CONTROL", self.home.join("control"))
             .env("ROOST_SHIM_CLOCKSOURCE", self.home.join("clocksource"))
             .env("ROOST_SHIM_ROUTES", &self.routes)
+            .env("LOCKSTEP_HOST", self.id.to_string())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
@@ -293,6 +299,11 @@ impl Node {
 
     pub fn hang_disk(&self, hangs: bool) -> Result<()> {
         self.control(8, hangs.into())
+    }
+
+    /// Reads of RocksDB's tables fail, or return a flipped bit, until the program starts again.
+    pub fn spoil_reads(&self, flips: bool) -> Result<()> {
+        self.control(10, if flips { 2 } else { 1 })
     }
 
     /// Sets one of the numbers that control the shim.

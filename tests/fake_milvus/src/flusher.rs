@@ -34,6 +34,8 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// A log with more vchannels than this reports as seldom as Milvus does. Else the reports would be all of the load.
 const QUICK_VCHANNELS_MAX: usize = 100;
 const MILVUS_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
+/// Unchanged checkpoints are repeated ever more seldom, and in the end about as often as by Milvus.
+const IDLE_TICKS_MAX: u32 = 128;
 
 /// Records that are taken in between two looks at the clock.
 const TURN: usize = 64;
@@ -48,6 +50,8 @@ pub struct Flusher {
     channels: BTreeMap<String, Channel>,
     /// The end of the WAL when it was opened. Older vchannels are recovered, or are gone.
     opened_at: u64,
+    /// The checkpoints at the last tick, and for how many ticks they have been so.
+    unchanged: (Vec<MsgPosition>, u32),
 }
 
 /// One virtual channel.
@@ -65,7 +69,8 @@ struct Channel {
 impl Flusher {
     /// Until the pchannel is taken away.
     pub async fn run(node: Arc<Node>, open: Arc<Open>) {
-        let mut flusher = Flusher { node, open: open.clone(), channels: BTreeMap::new(), opened_at: 0 };
+        let mut flusher =
+            Flusher { node, open: open.clone(), channels: BTreeMap::new(), opened_at: 0, unchanged: (Vec::new(), 0) };
         tokio::select! {
             () = open.closed() => {}
             Err(status) = flusher.work() => tracing::warn!(pchannel = open.wal.name(), %status, "nothing is flushed"),
@@ -332,7 +337,9 @@ impl Flusher {
     /// Says how far everything is saved.
     async fn report(&mut self) -> Result<(), Status> {
         let places = self.channels.values().map(Channel::saved_up_to).collect::<Vec<_>>();
-        if places.is_empty() {
+        let ticks = if places == self.unchanged.0 { self.unchanged.1 + 1 } else { 1 };
+        self.unchanged = (places.clone(), ticks);
+        if places.is_empty() || !(ticks.is_power_of_two() || ticks.is_multiple_of(IDLE_TICKS_MAX)) {
             return Ok(());
         }
         let request = UpdateChannelCheckpointRequest {

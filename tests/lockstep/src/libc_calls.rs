@@ -45,7 +45,13 @@ macro_rules! interpose {
 }
 
 interpose! {
-    fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int { store(time, read_clock(clock)) }
+    fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
+        // The other clocks are those of logs and of jemalloc, which must not change a run.
+        if clock == libc::CLOCK_MONOTONIC {
+            scheduler::count_clock_read();
+        }
+        store(time, read_clock(clock))
+    }
     fn gettimeofday(time: *mut libc::timeval, zone: *mut c_void) -> c_int {
         let timespec { tv_sec, tv_nsec } = read_clock(CLOCK_REALTIME);
         store(time, libc::timeval { tv_sec, tv_usec: tv_nsec / 1000 })

@@ -110,7 +110,9 @@ fn kill_others() {
 
 pub fn abort_run(why: &str) -> ! {
     let line = format!("lockstep: {why}\n");
-    unsafe { real::write(libc::STDERR_FILENO, line.as_ptr().cast(), line.len()) };
+    let stderr = format!("/proc/{}/fd/2\0", world().launcher.get());
+    let stderr = unsafe { real::open(stderr.as_ptr().cast(), libc::O_WRONLY | libc::O_APPEND, 0) };
+    unsafe { real::write(stderr.max(libc::STDERR_FILENO), line.as_ptr().cast(), line.len()) };
     kill_others();
     unsafe { real::_exit(1) }
 }

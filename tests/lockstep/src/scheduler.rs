@@ -17,6 +17,8 @@ const WAKE_LATENCY: Range<u64> = MICROSECOND..50 * MICROSECOND;
 const LONG_WAKE_LATENCY: Range<u64> = MILLISECOND..10 * MILLISECOND;
 const WAKES_PER_LONG_LATENCY: u64 = 500;
 const WAKES_PER_PREEMPTION: u64 = 32;
+/// A thread that never waits must not stop the others.
+const CLOCK_READS_PER_TIME_SLICE: u32 = 1000;
 /// In real time. Then the thread has crashed, spins, or waits in a call that is not simulated.
 const TURN_SECONDS_MAX: u32 = 120;
 
@@ -29,6 +31,7 @@ pub struct Scheduler {
     /// The simulated time that each turn takes.
     pub turn_cost: Cell<u64>,
     current: Cell<usize>,
+    clock_reads: Cell<u32>,
     slots_used: Cell<usize>,
     /// The process and the thread that have passed the turn on for good, and still run. Thread 0 means all.
     exiting: Cell<[pid_t; 2]>,
@@ -155,6 +158,13 @@ pub fn yield_turn() {
     sleep(wake_latency());
 }
 
+pub fn count_clock_read() {
+    scheduler().clock_reads.update(|count| count + 1);
+    if scheduler().clock_reads.get() > CLOCK_READS_PER_TIME_SLICE {
+        sleep(MILLISECOND);
+    }
+}
+
 /// Sometimes lets a thread that was just woken run first.
 pub fn maybe_preempt() {
     if one_in(WAKES_PER_PREEMPTION) {
@@ -189,6 +199,7 @@ fn choose_next() -> usize {
     let first = runnable.map(|(slot, thread)| (thread.due.get(), slot)).min().filter(|(due, _)| *due != NEVER);
     let (due, slot) = first.unwrap_or_else(|| abort_run("all threads wait for ever"));
     world().now.set(due.max(now() + scheduler().turn_cost.get()));
+    scheduler().clock_reads.set(0);
     scheduler().turns.update(|turns| turns + 1);
     trace(now() ^ (slot as u64) << 52);
     slot

@@ -2,22 +2,44 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::clients::read_keys;
-use super::site::{ALL, Impairment, Site};
+use super::Tools;
+use super::clients::{read_keys, write_aside};
+use super::runner::is_simulated;
+use super::site::{Impairment, Site};
 use super::world::World;
 use crate::stored::files_named_by;
 
 /// How long anything may take that a sound majority must do.
 const PATIENCE: Duration = Duration::from_secs(45);
+const SHIPPED_PATIENCE: Duration = Duration::from_secs(300);
+/// The limit for what needs at most an election. Only simulated time is exact enough for it.
+pub const PROMPT: Duration = Duration::from_secs(10);
+/// Milvus' nodes must also notice that their connection is useless.
+const PROMPT_FOR_MILVUS: Duration = Duration::from_secs(25);
+/// These outlast their cause by design, or follow from the configuration of the runs.
+const LASTING_PROBLEMS: [&str; 6] =
+    ["no_backups", "open_access", "clock_ahead", "frequent_elections", "restore_unfinished", "slow_disk"];
 pub const PAUSE: Duration = Duration::from_millis(100);
 /// The exit code of a node that cannot use its disk.
 pub const EXIT_DISK: i32 = 3;
+
+static HAS_SHIPPED_TIMEOUTS: AtomicBool = AtomicBool::new(false);
+
+/// Only simulated nodes in real time get shorter ones.
+pub fn choose_timeouts(tools: &Tools) {
+    HAS_SHIPPED_TIMEOUTS.store(is_simulated() || tools.has_real_nodes, Ordering::Relaxed);
+}
+
+pub fn has_shipped_timeouts() -> bool {
+    HAS_SHIPPED_TIMEOUTS.load(Ordering::Relaxed)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
@@ -34,18 +56,16 @@ pub enum Promise {
     Streams,
     Order,
     Schedules,
-}
-
-/// A promise that was not kept.
-#[derive(Debug)]
-pub struct Broken {
-    pub promise: Promise,
-    detail: String,
+    Isolation,
+    Work,
+    Cures,
+    Healing,
+    Protocol,
 }
 
 impl Promise {
     pub fn broken(self, detail: impl Into<String>) -> anyhow::Error {
-        Broken { promise: self, detail: detail.into() }.into()
+        anyhow::anyhow!("not true that {}: {}", self.text(), detail.into())
     }
 
     pub fn require(self, holds: bool, detail: impl FnOnce() -> String) -> Result<()> {
@@ -67,28 +87,38 @@ impl Promise {
             Promise::Streams => "a node that does not follow the log ends its streams",
             Promise::Order => "a read shows all that an earlier one has shown",
             Promise::Schedules => "schedules go on whatever the clocks have done",
+            Promise::Isolation => "a collection with sound nodes and WALs serves",
+            Promise::Work => "waiting work ends",
+            Promise::Cures => "a problem ends with its cause",
+            Promise::Healing => "a node with a damaged disk replaces itself",
+            Promise::Protocol => "no node panics, and Milvus' nodes get only what they can take",
         }
     }
 }
-
-impl fmt::Display for Broken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not true that {}: {}", self.promise.text(), self.detail)
-    }
-}
-
-impl std::error::Error for Broken {}
 
 /// Repeats an attempt until it succeeds. If none does in time, the promise is broken.
 pub async fn insist<T>(promise: Promise, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> Result<T> {
-    let began = Instant::now();
+    let (began, patience) = (Instant::now(), if has_shipped_timeouts() { SHIPPED_PATIENCE } else { PATIENCE });
     loop {
         match attempt().await {
             Ok(done) => return Ok(done),
-            Err(why) if began.elapsed() > PATIENCE => return Err(promise.broken(why)),
-            Err(_) => sleep(PAUSE).await,
+            Err(why) if began.elapsed() > patience => return Err(promise.broken(why)),
+            Err(_) => sleep(PAUSE.max(began.elapsed() / 8)).await,
         }
     }
+}
+
+/// Does the same, but in the simulation a success after `limit` breaks the promise too.
+pub async fn within<T>(
+    limit: Duration,
+    promise: Promise,
+    attempt: impl AsyncFnMut() -> Result<T, String>,
+) -> Result<T> {
+    let began = Instant::now();
+    let done = insist(promise, attempt).await?;
+    let took = began.elapsed();
+    promise.require(took <= limit || !is_simulated(), || format!("it took {took:.1?}, and {limit:?} are allowed"))?;
+    Ok(done)
 }
 
 pub fn items(list: &Value) -> &[Value] {
@@ -106,7 +136,7 @@ impl Site {
     /// Waits until there is a problem of one of these kinds.
     pub async fn expect_problem(&self, kinds: &[&str]) -> Result<()> {
         insist(Promise::Problems, async || {
-            let report = self.try_command("problems").await.unwrap_or_else(|failed| failed.output);
+            let report = self.problems().await;
             let is_shown = items(&report["problems"]).iter().any(|one| kinds.iter().any(|kind| one["kind"] == *kind));
             if is_shown { Ok(()) } else { Err(format!("none of {kinds:?} is in {report}")) }
         })
@@ -142,7 +172,7 @@ impl Site {
             for name in items(&listed["backups"]).iter().filter(is_own).filter_map(|backup| backup["name"].as_str()) {
                 self.try_command(&format!("backup verify {name}")).await.map_err(|failed| failed.text)?;
             }
-            let lost = self.try_command("problems").await.unwrap_or_else(|failed| failed.output);
+            let lost = self.problems().await;
             let lost = items(&lost["problems"]).iter().find(|problem| problem["subject"] == "missing backup");
             lost.map_or(Ok(()), |problem| Err(problem["cause"].to_string()))
         })
@@ -152,7 +182,7 @@ impl Site {
 
 impl World<'_> {
     pub fn check_running(&mut self) -> Result<()> {
-        for node in ALL {
+        for node in self.site.all() {
             let may_stop = matches!(self.site.impairments[node], Some(Impairment::Foreign | Impairment::Removed));
             if may_stop && self.site.nodes[node].has_exited_with(EXIT_DISK)? {
                 continue;
@@ -188,13 +218,54 @@ impl World<'_> {
         Promise::Rows.require(certain == self.model.rows, || difference(&self.model.rows, &certain))
     }
 
-    /// Waits until all three nodes vote.
+    /// Right after one node of Roost has failed, the others must serve clients and Milvus.
+    pub async fn expect_service(&self) -> Result<()> {
+        let writing = async || {
+            let written = tokio::time::timeout(PROMPT / 2, write_aside(&self.site.serving())).await;
+            written.map_err(|_| "a write gets no answer".to_owned())?
+        };
+        within(PROMPT, Promise::Progress, writing).await?;
+        let limit = if self.has_troubled_workers { SHIPPED_PATIENCE } else { PROMPT_FOR_MILVUS };
+        let querying = async || self.sim.keys(self.collection.collection_id).await.map_err(|status| status.to_string());
+        within(limit, Promise::Progress, querying).await?;
+        self.check_rows().await
+    }
+
+    /// Waits until all nodes vote.
     pub async fn check_members(&self) -> Result<()> {
         insist(Promise::Progress, async || {
             let status = self.site.try_command("status").await.map_err(|failed| failed.text)?;
             let votes = |node: &Value| node["member"]["role"] == "voter" && node["reachable"] == true;
             let nodes = items(&status["nodes"]);
-            if nodes.len() == ALL.len() && nodes.iter().all(votes) { Ok(()) } else { Err(format!("status: {status}")) }
+            if nodes.len() == self.site.nodes.len() && nodes.iter().all(votes) {
+                Ok(())
+            } else {
+                Err(format!("status: {status}"))
+            }
+        })
+        .await
+    }
+
+    pub async fn finish(&mut self) -> Result<()> {
+        self.note("the last cure")?;
+        self.cure_and_check().await?;
+        let mut violations = [self.sim.wals().await?.violations, self.sim.early_deaths().await?].concat();
+        violations.extend(self.reached()?.into_iter().filter(|line| line.contains("panicked")));
+        Promise::Protocol.require(violations.is_empty(), || format!("{violations:?}"))?;
+        self.site.command("state hash --all").await?;
+        // A real machine has problems of its own.
+        if is_simulated() { self.expect_no_problem().await } else { Ok(()) }
+    }
+
+    async fn expect_no_problem(&self) -> Result<()> {
+        insist(Promise::Cures, async || {
+            let report = self.site.problems().await;
+            let is_due = |problem: &&Value| LASTING_PROBLEMS.iter().all(|kind| problem["kind"] != *kind);
+            if report["complete"] == true && !items(&report["problems"]).iter().any(|problem| is_due(&problem)) {
+                return Ok(());
+            }
+            self.site.follow_remedies().await?;
+            Err(items(&report["problems"]).iter().filter(is_due).map(Value::to_string).collect())
         })
         .await
     }

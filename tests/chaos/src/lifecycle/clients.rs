@@ -17,8 +17,9 @@ use roost_core::pb::sim::{Knobs, Power, WriteRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::checks::{PAUSE, Promise, insist};
+use super::runner::is_simulated;
 use super::site::Site;
-use super::world::{WORKERS, World};
+use super::world::{KnownBackup, STREAMING_NODES, World};
 use crate::load::rows::{self, NAME};
 use crate::support::client::{Client, accepted, answered, channel};
 use crate::support::ports::Addresses;
@@ -30,6 +31,7 @@ const AGEING_WRITES: usize = 3;
 const AGEING_BYTES: usize = 1 << 20;
 const UNANSWERED_TIME: Duration = Duration::from_secs(1);
 const STALL_US: i64 = 15_000;
+const RACES_MAX: usize = 100;
 const RACE_TIME: Duration = Duration::from_secs(8);
 
 fn put_op(key: &str, value: Vec<u8>) -> RequestOp {
@@ -97,7 +99,7 @@ impl World<'_> {
         self.writers.spawn(async move {
             loop {
                 let _ = write_aside(&at).await;
-                sleep(PAUSE / 5).await;
+                sleep(if is_simulated() { PAUSE } else { PAUSE / 5 }).await;
             }
         });
         Ok(())
@@ -107,7 +109,9 @@ impl World<'_> {
         self.check_rows().await?;
         let inserts = self.model.numbers(ROWS_AT_ONCE);
         let collection_id = self.collection.collection_id;
-        match self.sim.write(WriteRequest { collection_id, inserts: inserts.clone(), ..Default::default() }).await {
+        let partition_id = self.partitions.last().map_or(0, |partition| partition.id);
+        let write = WriteRequest { collection_id, partition_id, inserts: inserts.clone(), deletes: Vec::new() };
+        match self.sim.write(write).await {
             Ok(()) => self.model.rows.extend(inserts),
             Err(_) => self.model.doubtful_rows.extend(inserts),
         }
@@ -129,12 +133,12 @@ impl World<'_> {
 
     /// The simulated nodes give old times to the rows in the folder `backup`.
     pub async fn import(&mut self, folder: &str) -> Result<()> {
-        if self.has_troubled_workers {
-            return Ok(());
-        }
         let keys = self.model.numbers(ROWS_AT_ONCE);
-        let paths = vec![format!("/{folder}/{}-{}.json", keys[0], keys[keys.len() - 1])];
-        let request = ImportRequestInternal { files: vec![ImportFile { id: 0, paths }], ..self.collection.clone() };
+        let paths = vec![self.file_with(folder, &keys)?];
+        let mut request = ImportRequestInternal { files: vec![ImportFile { id: 0, paths }], ..self.collection.clone() };
+        if let Some(partition) = self.partitions.last() {
+            request.partition_i_ds = vec![partition.id];
+        }
         let mut datacoord = DataCoordClient::new(channel(&self.site.serving().internal));
         let submitted = answered(datacoord.import_v2(request)).await;
         let Some(job) = submitted.ok().filter(|answer| accepted(answer.status.clone()).is_ok()) else {
@@ -156,10 +160,20 @@ impl World<'_> {
         self.check_rows().await
     }
 
-    pub async fn truncate(&mut self) -> Result<()> {
-        if self.has_troubled_workers {
-            return Ok(());
+    /// Simulated nodes take the keys from the name.
+    fn file_with(&self, folder: &str, keys: &[i64]) -> Result<String> {
+        let name = format!("{folder}/{}-{}.json", keys[0], keys[keys.len() - 1]);
+        if !self.tools.has_real_nodes {
+            return Ok(format!("/{name}"));
         }
+        let (store, vector) = (&self.site.places.store, [0.5; 8]);
+        let rows = Vec::from_iter(keys.iter().map(|key| serde_json::json!({ "id": key, "vector": vector })));
+        std::fs::create_dir_all(store.join(folder))?;
+        std::fs::write(store.join(&name), serde_json::to_vec(&rows)?)?;
+        Ok(store.join(name).display().to_string())
+    }
+
+    pub async fn truncate(&mut self) -> Result<()> {
         let request = TruncateCollectionRequest { collection_name: NAME.into(), ..Default::default() };
         insist(Promise::Progress, async || {
             let answer = answered(self.site.client().milvus.truncate_collection(request.clone())).await;
@@ -191,7 +205,7 @@ impl World<'_> {
         if self.has_troubled_workers {
             return Ok(());
         }
-        let streaming = &WORKERS[..2];
+        let streaming = &STREAMING_NODES;
         for number in streaming {
             self.sim.turn(*number, Knobs { mute: true, ..Knobs::default() }).await?;
         }
@@ -226,19 +240,26 @@ impl World<'_> {
         self.check_rows().await
     }
 
-    pub async fn drop_and_undrop(&mut self) -> Result<()> {
+    pub async fn drop_and_undrop(&mut self, backs_up: bool) -> Result<()> {
         if self.has_troubled_workers {
             return Ok(());
         }
         self.check_snapshot().await?;
         self.flush().await?;
-        self.renew_channels().await
+        self.renew_channels(backs_up).await
     }
 
-    pub async fn renew_channels(&mut self) -> Result<()> {
+    pub async fn renew_channels(&mut self, backs_up: bool) -> Result<()> {
         self.site.command("gc pause --minutes 10").await?;
         self.site.command(&format!("collection drop {NAME}")).await?;
         self.backup = None;
+        if backs_up {
+            self.backup = Some(KnownBackup { dropped_rows: Some(self.model.rows.clone()), ..self.back_up().await? });
+        }
+        self.undrop().await
+    }
+
+    pub async fn undrop(&mut self) -> Result<()> {
         self.site.command(&format!("collection undrop --id {}", self.collection.collection_id)).await?;
         self.site.command("gc resume").await?;
         self.site.command(&format!("load start {}", rows::NAME)).await?;
@@ -259,7 +280,7 @@ impl World<'_> {
         self.site.nodes[node].stall(STALL_US)?;
         let client = Client::new(&self.site.at(node));
         let began = Instant::now();
-        while began.elapsed() < RACE_TIME {
+        for _ in (0..RACES_MAX).take_while(|_| began.elapsed() < RACE_TIME) {
             let name = self.model.name();
             let (_, listed) = tokio::join!(client.create(&name), names_once_found(client.clone(), &name));
             let is_listed = listed.is_none_or(|names| names.contains(&name));

@@ -9,8 +9,9 @@ use roost_core::pb::sim::Power;
 
 use super::checks::{EXIT_DISK, Promise, insist};
 use super::clients::{read_keys, write_aside};
-use super::site::{ALL, Impairment};
+use super::site::Impairment;
 use super::world::World;
+use crate::support::etcd::EtcdClient;
 
 const HARMS: [Harm; 4] = [Harm::Empty, Harm::Cut, Harm::Remove, Harm::Flip];
 /// Parts of the names of the files that matter. The first stands for the log with the newest key.
@@ -98,6 +99,7 @@ impl World<'_> {
         }
         self.site.nodes[node].hang_disk(true)?;
         self.site.impairments[node] = Some(Impairment::Down);
+        self.expect_service().await?;
         self.put().await?;
         self.insert().await?;
         self.flush().await?;
@@ -105,6 +107,35 @@ impl World<'_> {
         self.site.nodes[node].kill()?;
         self.site.nodes[node].hang_disk(false)?;
         self.site.impairments[node] = None;
+        self.return_from_harm(node).await
+    }
+
+    pub async fn spoil_reads(&mut self, node: usize, leads: bool, flips: bool) -> Result<()> {
+        if !self.may_lose_disk() {
+            return Ok(());
+        }
+        let etcd = EtcdClient::new(&self.site.at(node).client);
+        for number in 0..8 {
+            let put = async || etcd.put(&format!("cold/{number}"), vec![number; 16 << 10], 0).await;
+            insist(Promise::Progress, async || put().await.map_err(|status| status.to_string())).await?;
+        }
+        // The start writes these keys into tables, which no cache has.
+        self.restart(node).await?;
+        if leads {
+            self.lead(node).await?;
+        }
+        let id = self.site.id_of(node).await?;
+        self.site.nodes[node].spoil_reads(flips)?;
+        if EtcdClient::new(&self.site.at(node).client).get_prefix("cold/").await.is_ok() {
+            self.site.nodes[node].kill()?;
+            return self.return_from_harm(node).await;
+        }
+        self.site.impairments[node] = Some(Impairment::Down);
+        self.expect_service().await?;
+        let has_new_id = async || self.site.id_of(node).await.is_ok_and(|new| new != id).then_some(());
+        insist(Promise::Healing, async || has_new_id().await.ok_or_else(|| format!("member {id} stays"))).await?;
+        self.site.impairments[node] = None;
+        self.check_running()?;
         self.return_from_harm(node).await
     }
 
@@ -136,10 +167,10 @@ impl World<'_> {
 
     /// No Raft can prevent the election. But the node that has the writes must stop, and stay fit for a recovery.
     pub async fn fork(&mut self, keeper: usize, variant: usize) -> Result<()> {
-        if !self.may_lose_disk() {
+        if !self.may_lose_disk() || self.site.nodes.len() > 3 {
             return Ok(());
         }
-        let [rolled_back, behind] = [1, 2].map(|offset| (keeper + offset) % ALL.len());
+        let [rolled_back, behind] = [1, 2].map(|offset| (keeper + offset) % 3);
         self.copy_volume(rolled_back).await?;
         self.lead(if variant % 3 == 1 { behind } else { keeper }).await?;
         self.kill(behind).await?;
@@ -160,17 +191,7 @@ impl World<'_> {
         insist(Promise::Progress, async || read_keys(&self.site.at(behind)).await).await?;
         self.site.impairments[keeper] = Some(Impairment::Foreign);
         self.site.nodes[keeper].start()?;
-        self.expect_stop(keeper, Promise::Keys).await?;
+        self.expect_exit(keeper, EXIT_DISK, Promise::Keys).await?;
         self.recover_stopped(keeper).await
-    }
-
-    /// Waits until the node refuses its disk.
-    pub async fn expect_stop(&mut self, node: usize, promise: Promise) -> Result<()> {
-        let node = &mut self.site.nodes[node];
-        insist(promise, async || match node.has_exited_with(EXIT_DISK) {
-            Ok(true) => Ok(()),
-            _ => Err(format!("node {} has not ended with code {EXIT_DISK}", node.id)),
-        })
-        .await
     }
 }

@@ -1,8 +1,9 @@
 //! The steps after which another cluster owns the state: restores, recoveries, drills and exports.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -11,22 +12,26 @@ use roost_core::pb::sim::Power;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::checks::{PAUSE, Promise, insist, items};
+use super::checks::{EXIT_DISK, PAUSE, Promise, has_shipped_timeouts, insist, items};
 use super::clients::{read_keys, write_aside};
 use super::disks::copy_folder;
-use super::site::{ALL, Impairment, SharedPlaces, Site};
+use super::runner::is_simulated;
+use super::site::{Impairment, SharedPlaces, Site};
 use super::world::{KnownBackup, World};
 use crate::load::rows::NAME;
+use crate::support::ports::Addresses;
 
 /// The time of an election and some writes.
 const CHANCE: Duration = Duration::from_secs(6);
+const SHIPPED_MARKER_TIME: Duration = Duration::from_secs(150);
 const ETCD_PORTS: u64 = 8;
 
 impl World<'_> {
     pub async fn back_up(&mut self) -> Result<KnownBackup> {
         let made = self.site.command("backup now").await?;
         let name = made["name"].as_str().with_context(|| format!("no name in {made}"))?.to_owned();
-        let backup = KnownBackup { name, keys: self.model.keys.clone(), later_rows: Default::default() };
+        let backup =
+            KnownBackup { name, keys: self.model.keys.clone(), later_rows: BTreeSet::new(), dropped_rows: None };
         Ok(self.backup.insert(backup).clone())
     }
 
@@ -51,21 +56,24 @@ impl World<'_> {
         let backup = self.usable_backup().await?;
         self.power_workers(Power::Crashed).await?;
         self.site.kill_all()?;
-        for node in ALL.into_iter().filter(|node| Some(*node) != left_out) {
+        for node in self.site.all().filter(|node| Some(*node) != left_out) {
             self.site.offline(node, &format!("backup restore {}", backup.name)).await?;
         }
         left_out.inspect(|node| self.site.impairments[*node] = Some(Impairment::Foreign));
         self.site.start_all()?;
         self.model.keys = backup.keys.clone();
-        self.model.rows = &self.model.rows - &backup.later_rows;
-        self.go_on_as_new_cluster().await
+        self.model.rows = backup.dropped_rows.clone().unwrap_or_else(|| &self.model.rows - &backup.later_rows);
+        self.go_on_as_new_cluster(backup.dropped_rows.is_some()).await
     }
 
-    async fn go_on_as_new_cluster(&mut self) -> Result<()> {
+    async fn go_on_as_new_cluster(&mut self, is_dropped: bool) -> Result<()> {
         self.volumes.clear();
         self.check_keys().await?;
         self.site.expect_problem(&["gc_held"]).await?;
         self.power_workers(Power::Running).await?;
+        if is_dropped {
+            self.undrop().await?;
+        }
         self.describe().await?;
         self.check_rows().await
     }
@@ -80,7 +88,7 @@ impl World<'_> {
         self.back_up().await?;
         self.site.command(&format!("collection drop {NAME}")).await?;
         self.restore(None).await?;
-        self.renew_channels().await
+        self.renew_channels(false).await
     }
 
     /// The others must go on.
@@ -109,11 +117,11 @@ impl World<'_> {
     pub async fn recover_stopped(&mut self, survivor: usize) -> Result<()> {
         self.site.kill_all()?;
         self.site.offline(survivor, "cluster recover").await?;
-        self.site.impairments = ALL.map(|node| (node != survivor).then_some(Impairment::Foreign));
+        self.site.impairments = self.site.all().map(|node| (node != survivor).then_some(Impairment::Foreign)).collect();
         self.site.nodes[survivor].start()?;
         self.backup = None;
-        self.go_on_as_new_cluster().await?;
-        let old = ALL.into_iter().filter(|node| *node != survivor);
+        self.go_on_as_new_cluster(false).await?;
+        let old = self.site.all().filter(|node| *node != survivor);
         old.clone().try_for_each(|node| self.site.nodes[node].start())?;
         let began = Instant::now();
         for node in old {
@@ -123,7 +131,7 @@ impl World<'_> {
                 Promise::OneOwner.require(is_refused, || format!("the old node {} takes writes", node + 1))?;
                 sleep(PAUSE).await;
             }
-            self.expect_stop(node, Promise::OneOwner).await?;
+            self.expect_exit(node, EXIT_DISK, Promise::OneOwner).await?;
         }
         self.site.expect_problem(&["few_voters"]).await?;
         self.cure_and_check().await
@@ -142,8 +150,8 @@ impl World<'_> {
             places.store = home.join("store");
             copy_folder(&self.site.places.store, &places.store)?;
         }
-        let mut copy = Site::new(&home, &self.tools.program, places, Some(&self.site))?;
-        for node in ALL {
+        let mut copy = Site::new(&home, &self.tools.program, places, self.site.nodes.len(), Some(&self.site))?;
+        for node in copy.all() {
             copy.offline(node, &format!("backup restore {}", backup.name)).await?;
         }
         let (manifests, listed) = (self.manifests()?, self.listed_manifests().await?);
@@ -177,7 +185,8 @@ impl World<'_> {
         let backup = self.usable_backup().await?;
         self.kill(node).await?;
         let name = self.model.name();
-        let mut trial = self.site.lone_node(node, &self.home().join(format!("spare-{name}")), &self.tools.program)?;
+        let home = self.home().join(format!("spare-{name}"));
+        let mut trial = Site::lone_node(&self.site.at(node), &home, &self.site.places.backups, &self.tools.program)?;
         let config = format!("--config={}", trial.config_file().display());
         let restored = self.site.roostctl(&[]).json(&["--yes", "backup", "restore", &backup.name, &config]).await;
         restored.map_err(|failed| Promise::Progress.broken(failed.text))?;
@@ -205,7 +214,7 @@ impl World<'_> {
         Ok(files)
     }
 
-    pub async fn export(&mut self) -> Result<()> {
+    pub async fn export(&mut self, imports: bool) -> Result<()> {
         if !self.older.is_empty() || self.has_troubled_workers {
             return Ok(());
         }
@@ -213,32 +222,59 @@ impl World<'_> {
         let at = self.site.ports.of(ETCD_PORTS);
         let name = self.model.name();
         let data = self.home().join(format!("etcd-{name}"));
-        let mut etcd = Command::new("etcd");
-        etcd.arg("--data-dir").arg(&data).arg(format!("--initial-cluster=default=http://{}", at.peer));
-        etcd.args(["listen-client", "advertise-client"].map(|flag| format!("--{flag}-urls=http://{}", at.client)));
-        etcd.args(["listen-peer", "initial-advertise-peer"].map(|flag| format!("--{flag}-urls=http://{}", at.peer)));
-        etcd.stdout(Stdio::null()).stderr(File::create(data.with_extension("log"))?).kill_on_drop(true);
-        let mut etcd = etcd.spawn().context("starting etcd")?;
+        let etcd = self.start_etcd(&at, &data)?;
         insist(Promise::Progress, async || read_keys(&at).await).await?;
         // Unfinished work may be a reason to refuse.
         if self.site.try_command(&format!("export milvus --etcd {}", at.client)).await.is_ok() {
             let is_refused = self.site.try_command(&format!("db create {name}")).await.is_err();
             Promise::OneOwner.require(is_refused, || "the exported cluster creates databases".to_owned())?;
             self.site.expect_problem(&["exported"]).await?;
+            if imports && self.site.is_whole() && self.snapshot.is_none() {
+                return self.import_into_empty_cluster(&at).await;
+            }
         }
-        etcd.kill().await?;
-        fs::remove_dir_all(data)?;
+        drop(etcd);
         self.site.command("export undo").await?;
         self.power_workers(Power::Running).await?;
         self.put().await?;
         self.check_rows().await
+    }
+
+    /// It ends when the result is dropped. Go bypasses libc, so the simulation takes a node of Roost in its place.
+    fn start_etcd(&self, at: &Addresses, data: &Path) -> Result<Box<dyn Any>> {
+        if is_simulated() {
+            let mut node = Site::lone_node(at, data, &data.join("backups"), &self.tools.program)?;
+            node.variables.push(("ROOST_ETCD_ROOT_PATH", "unused".to_owned()));
+            node.start()?;
+            return Ok(Box::new(node));
+        }
+        let mut etcd = Command::new("etcd");
+        etcd.arg("--data-dir").arg(data).arg(format!("--initial-cluster=default=http://{}", at.peer));
+        etcd.args(["listen-client", "advertise-client"].map(|flag| format!("--{flag}-urls=http://{}", at.client)));
+        etcd.args(["listen-peer", "initial-advertise-peer"].map(|flag| format!("--{flag}-urls=http://{}", at.peer)));
+        etcd.stdout(Stdio::null()).stderr(File::create(data.with_extension("log"))?).kill_on_drop(true);
+        Ok(Box::new(etcd.spawn().context("starting etcd")?))
+    }
+
+    /// An export has only Milvus' keys.
+    async fn import_into_empty_cluster(&mut self, etcd: &Addresses) -> Result<()> {
+        self.writers.abort_all();
+        self.site.all().try_for_each(|node| self.site.wipe(node))?;
+        self.site.start_all()?;
+        self.check_members().await?;
+        self.site.command(&format!("import milvus --etcd {}", etcd.client)).await?;
+        self.model.keys.clear();
+        self.backup = None;
+        self.go_on_as_new_cluster(false).await
     }
 }
 
 /// Returns whether garbage collection was released in the time in which a marker becomes stale.
 async fn try_to_release(copy: &Site) -> Result<bool> {
     let began = Instant::now();
-    while began.elapsed() < CHANCE {
+    let lasting = if has_shipped_timeouts() { SHIPPED_MARKER_TIME } else { CHANCE };
+    while began.elapsed() < lasting {
+        sleep(began.elapsed() / 8).await;
         copy.command("gc run --dry-run --wait").await?;
         if copy.try_command("gc release").await.is_ok() {
             return Ok(true);

@@ -4,40 +4,43 @@
 //! does nothing if it makes no sense where it stands. So any part of a list is a list, and a failing one is shrunk by
 //! leaving steps out. `tests/chaos/cases` has such lists.
 //!
-//! - [`site`]: three nodes with one `cluster.join`; [`world`]: two sites, the simulated nodes and the model;
-//! - the steps: [`clients`], [`routines`], [`snapshots`], [`disks`], [`troubles`] and [`handovers`];
+//! - [`runner`]: takes the steps in real or in simulated time; [`coverage`]: counts what the runs have reached;
+//! - [`site`]: the nodes with one `cluster.join`; [`world`]: two sites, Milvus' nodes and the model;
+//! - the steps: [`clients`], [`routines`], [`snapshots`], [`serving`], [`machines`], [`disks`], [`troubles`] and
+//!   [`handovers`];
 //! - [`checks`]: what must hold; [`commands`]: makes sure that no command of `roostctl` is forgotten.
 
 mod checks;
 mod clients;
 mod commands;
+mod coverage;
 mod disks;
 mod handovers;
+mod machines;
 mod routines;
+mod runner;
+mod serving;
 mod site;
 mod snapshots;
 mod step;
 mod troubles;
 mod world;
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::StreamExt;
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use crate::node::Program;
-use checks::Broken;
+use coverage::Coverage;
+use runner::{Failure, Runner};
 use step::Step;
-use world::World;
 
-/// The length of a random run.
-const STEPS: usize = 14;
-/// The runs that may go on at once. They mostly wait.
+/// The runs in real time that may go on at once. They mostly wait.
 const CASES_AT_ONCE: usize = 3;
 
 #[derive(clap::Args, Debug)]
@@ -49,14 +52,58 @@ pub struct Options {
     /// Run the steps of these files, one in each line.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     case: Vec<PathBuf>,
+    /// Run these steps, which commas separate.
+    #[arg(long, env = "CHAOS_STEPS")]
+    steps: Option<String>,
     /// How long to search for fewer steps that break the same promise.
     #[arg(long, default_value_t = 600)]
     shrink_seconds: u64,
+    /// Make each run under this program, in simulated time.
+    #[arg(long, value_name = "FILE")]
+    lockstep: Option<PathBuf>,
+    /// Make each simulated run twice, and compare their traces.
+    #[arg(long, requires = "lockstep")]
+    twice: bool,
+    /// The number of simulated runs at once; default: the number of cores.
+    #[arg(long, requires = "lockstep")]
+    jobs: Option<std::num::NonZeroUsize>,
+    /// Go on with the next seed after a failure.
+    #[arg(long)]
+    keep_going: bool,
+    /// Put a repaired fault back. Needs a build with the feature `mutations`.
+    #[arg(long, env = "CHAOS_FAULT", value_parser = FAULTS)]
+    pub fault: Option<String>,
+    /// The program of --roost-sim runs real Milvus nodes.
+    #[arg(long, conflicts_with = "lockstep")]
+    pub real_nodes: bool,
 }
+
+const FAULTS: [&str; 11] = [
+    "keep-callers",
+    "lead-while-damaged",
+    "ignore-bad-sector",
+    "undrop-on-used-pchannel",
+    "refuse-early-ack",
+    "give-up-served-load",
+    "await-all-replicas",
+    "starve-busy-delegator",
+    "describe-behind-alter",
+    "growing-from-zero",
+    "reset-load-timer",
+];
 
 impl Options {
     pub fn is_chosen(&self) -> bool {
-        self.lifecycle || !self.case.is_empty()
+        self.lifecycle || self.has_given_steps() || self.lockstep.is_some()
+    }
+
+    fn has_given_steps(&self) -> bool {
+        !self.case.is_empty() || self.steps.is_some()
+    }
+
+    fn simulated_jobs(&self) -> Option<usize> {
+        let jobs = self.jobs.or_else(|| std::thread::available_parallelism().ok());
+        jobs.filter(|_| self.lockstep.is_some()).map(usize::from)
     }
 }
 
@@ -66,94 +113,85 @@ pub struct Tools {
     /// The `roostd` of a release. Without it, the one under test offers an older apply version.
     pub released: Option<PathBuf>,
     pub sim: PathBuf,
+    pub has_real_nodes: bool,
     pub data: PathBuf,
 }
 
-/// A run that has broken a promise.
-struct Failure {
-    /// The steps up to the one that failed.
-    steps: Vec<Step>,
-    broken: Broken,
-    kept: PathBuf,
-}
-
 pub async fn run(options: &Options, tools: &Tools, seed: u64, lasting: Duration) -> Result<ExitCode> {
-    if options.lifecycle {
+    checks::choose_timeouts(tools);
+    if runner::is_simulated() {
+        return runner::report_to_parent(tools, &step::parse(options.steps.as_deref().unwrap_or_default())?).await;
+    }
+    let runner = Runner { tools, lockstep: options.lockstep.as_deref(), repeats: options.twice };
+    let searches = options.lifecycle || !options.has_given_steps();
+    if searches {
         commands::check_all_are_known(&tools.program.roostd)?;
     }
-    let shrinking = Duration::from_secs(options.shrink_seconds);
-    let searching = async { Ok(!options.lifecycle || search(tools, seed, lasting, shrinking).await?) };
-    let (failed, has_passed) = tokio::try_join!(run_cases(&options.case, tools), searching)?;
-    Ok(if failed == 0 && has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let searching = async { if searches { search(options, &runner, seed, lasting).await } else { Ok(0) } };
+    let failed = tokio::try_join!(run_cases(options, &runner, seed), searching)?;
+    Ok(if failed == (0, 0) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns the number of cases that have failed.
-async fn run_cases(files: &[PathBuf], tools: &Tools) -> Result<usize> {
-    let run_case = async |file: &PathBuf| {
-        let name = file.file_stem().unwrap_or_default().to_string_lossy();
-        let steps = step::parse(&std::fs::read_to_string(file)?).with_context(|| format!("in {}", file.display()))?;
-        let began = Instant::now();
-        let failure = execute(tools, &steps, None).await.with_context(|| format!("in the case {name}"))?;
-        match &failure {
-            Some(failure) => println!("lifecycle: {name} FAILED: {}; see {}", failure.broken, failure.kept.display()),
-            None => println!("lifecycle: {name} passed in {} s", began.elapsed().as_secs()),
-        }
-        Ok::<_, anyhow::Error>(usize::from(failure.is_some()))
-    };
-    let outcomes: Vec<_> = futures::stream::iter(files).map(run_case).buffer_unordered(CASES_AT_ONCE).collect().await;
-    outcomes.into_iter().sum()
-}
-
-/// Makes runs with consecutive seeds until the time is up. Returns whether all have passed.
-async fn search(tools: &Tools, first_seed: u64, lasting: Duration, shrinking: Duration) -> Result<bool> {
-    let until = Instant::now() + lasting;
-    let mut seed = first_seed;
-    while Instant::now() < until {
-        let steps = step::draw(&mut StdRng::seed_from_u64(seed), STEPS);
-        eprintln!("==> lifecycle with seed {seed}: {}", step::listed(&steps, ", "));
-        if let Some(failure) = execute(tools, &steps, Some(until)).await? {
-            println!("lifecycle: FAILED with seed {seed}: {}; see {}", failure.broken, failure.kept.display());
-            let shortest = shrink(tools, failure, Instant::now() + shrinking).await?;
-            println!("lifecycle: these steps break it, as a file for --case:\n{}", step::listed(&shortest, "\n"));
-            return Ok(false);
-        }
-        seed += 1;
+async fn run_cases(options: &Options, runner: &Runner<'_>, first_seed: u64) -> Result<usize> {
+    let mut cases = Vec::from_iter(options.steps.clone().map(|text| ("the steps".to_owned(), text)));
+    for file in &options.case {
+        let text = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?;
+        cases.push((file.file_stem().unwrap_or_default().to_string_lossy().into_owned(), text));
     }
-    println!("lifecycle: {} runs broke no promise — seeds from {first_seed}", seed - first_seed);
-    Ok(true)
+    let run_case = async |((name, text), seed): ((String, String), u64)| {
+        let steps = step::parse(&text).with_context(|| format!("in {name}"))?;
+        let outcome = runner.execute(seed, &steps, None).await?;
+        println!("lifecycle: {name}: {outcome}");
+        outcome.failure.iter().for_each(|failure| println!("{}", runner.command(seed, &failure.steps)));
+        Ok::<_, anyhow::Error>(usize::from(outcome.failure.is_some()))
+    };
+    let jobs = options.simulated_jobs().unwrap_or(if options.real_nodes { 1 } else { CASES_AT_ONCE });
+    let runs = futures::stream::iter(cases.into_iter().zip(first_seed..)).map(run_case).buffer_unordered(jobs);
+    runs.collect::<Vec<_>>().await.into_iter().sum()
 }
 
-/// Executes the steps on a new cluster, or those that begin before `until`. Then heals it, and checks everything.
-async fn execute(tools: &Tools, steps: &[Step], until: Option<Instant>) -> Result<Option<Failure>> {
-    let mut world = World::new(tools, steps.first().is_some_and(Step::needs_older_start))?;
-    let mut done = Vec::new();
-    let running = async {
-        world.begin().await?;
-        for step in steps.iter().take_while(|_| until.is_none_or(|until| Instant::now() < until)) {
-            done.push(*step);
-            world.take(*step).await?;
-        }
-        world.cure_and_check().await
-    };
-    let Err(error) = running.await else { return Ok(None) };
-    let kept = world.keep();
-    let broken = error.downcast().with_context(|| format!("the test itself failed; see {}", kept.display()))?;
-    Ok(Some(Failure { steps: done, broken, kept }))
+/// Begins runs with consecutive seeds until these have lasted long enough. Returns the number that have failed.
+async fn search(options: &Options, runner: &Runner<'_>, first_seed: u64, lasting: Duration) -> Result<usize> {
+    let (began, lasted) = (Instant::now(), Cell::new(Duration::ZERO));
+    let run_seed = async |seed| (seed, runner.execute(seed, &step::draw(seed), began.checked_add(lasting)).await);
+    let seeds = (first_seed..).take_while(|_| lasted.get() < lasting);
+    let mut runs = futures::stream::iter(seeds).map(run_seed).buffer_unordered(options.simulated_jobs().unwrap_or(1));
+    let (mut coverage, mut count, mut failures) = (Coverage::of_sources()?, 0, Vec::new());
+    while (failures.is_empty() || options.keep_going)
+        && let Some((seed, outcome)) = runs.next().await
+    {
+        let outcome = outcome?;
+        println!("lifecycle: seed {seed}: {outcome}");
+        count += 1;
+        lasted.update(|lasted| lasted + outcome.lasted);
+        coverage.add(&outcome.reached);
+        failures.extend(outcome.failure.map(|failure| (seed, failure)));
+    }
+    drop(runs);
+    coverage.report(&runner.tools.data.join(format!("roost-coverage-{first_seed}.txt")))?;
+    let (failed, lasted, took) = (failures.len(), lasted.get().as_secs(), began.elapsed().as_secs());
+    println!("lifecycle: {failed} of {count} runs from seed {first_seed} failed; their {lasted} s took {took} s");
+    for (seed, failure) in failures {
+        let shortest = shrink(runner, seed, failure, Duration::from_secs(options.shrink_seconds)).await?;
+        println!("lifecycle: this repeats the failure:\n{}", runner.command(seed, &shortest));
+    }
+    Ok(failed)
 }
 
 /// Leaves out ever smaller parts of the steps, as long as the same promise is broken.
-async fn shrink(tools: &Tools, failure: Failure, until: Instant) -> Result<Vec<Step>> {
-    let mut steps = failure.steps;
+async fn shrink(runner: &Runner<'_>, seed: u64, failure: Failure, lasting: Duration) -> Result<Vec<Step>> {
+    let (began, mut steps) = (Instant::now(), failure.steps.clone());
     let mut length = steps.len().div_ceil(2);
     while length > 0 {
         let mut start = 0;
-        while start < steps.len() && Instant::now() < until {
+        while start < steps.len() && began.elapsed() < lasting {
             let mut fewer = steps.clone();
             fewer.drain(start..steps.len().min(start + length));
-            eprintln!("==> trying {}", step::listed(&fewer, ", "));
-            let found = execute(tools, &fewer, None).await?;
-            found.iter().try_for_each(|found| std::fs::remove_dir_all(&found.kept))?;
-            match found.filter(|found| found.broken.promise == failure.broken.promise) {
+            eprintln!("==> trying {}", step::listed(&fewer));
+            let found = runner.execute(seed, &fewer, None).await?.failure;
+            found.iter().filter_map(|found| found.kept.as_ref()).try_for_each(std::fs::remove_dir_all)?;
+            match found.filter(|found| found.promise() == failure.promise()) {
                 Some(found) => steps = found.steps,
                 None => start += length,
             }

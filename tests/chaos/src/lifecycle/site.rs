@@ -1,6 +1,9 @@
-//! Three nodes that found their cluster by one `cluster.join`.
+//! Three or five nodes that found their cluster by one `cluster.join`.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -15,19 +18,19 @@ use crate::support::client::Client;
 use crate::support::config::SECRET;
 use crate::support::ports::{Addresses, Ports};
 
-pub const ALL: [usize; 3] = [0, 1, 2];
-
 /// Times are short where a step waits for them, and long where a busy machine would only elect leaders.
 const TUNING: &str = "\
-etcd: { enabled: true }
 raft: { heartbeat_ms: 150, election_min_ms: 700, election_max_ms: 1000, quorum_loss_probe_ms: 3000 }
 storage: { min_free_bytes: 67108864, ballast_bytes: 0, block_cache_bytes: 8388608, write_buffer_bytes: 16777216 }
 ";
+const CLUSTER_TUNING: &str = "replace_after_ms: 2000";
+const STORE_TUNING: &str = "gc_interval_ms: 2000, gc_heartbeat_ms: 700, gc_drop_tolerance_ms: 1000";
 
 /// Why a node is not expected to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Impairment {
     Down,
+    Unreachable,
     Full,
     Removed,
     /// It has the disk of another cluster, and may have stopped for that.
@@ -43,38 +46,52 @@ pub struct SharedPlaces {
 
 pub struct Site {
     pub nodes: Vec<Node>,
-    pub impairments: [Option<Impairment>; 3],
+    pub impairments: Vec<Option<Impairment>>,
     pub places: SharedPlaces,
     /// Each node has a small disk of its own, which can be filled.
     pub has_small_disks: bool,
     pub ports: Ports,
+    pub problems_seen: RefCell<BTreeSet<String>>,
     roostd: PathBuf,
 }
 
 impl Site {
     /// Prepares nodes below `home`. With `like`, they have the addresses of that site, but reach only each other.
-    pub fn new(home: &Path, program: &Program, places: SharedPlaces, like: Option<&Site>) -> Result<Site> {
+    pub fn new(home: &Path, program: &Program, places: SharedPlaces, size: usize, like: Option<&Site>) -> Result<Site> {
         let ports = Ports::claim();
-        let listen = ALL.map(|node| ports.of(node as u64 + 1));
-        let advertised = like.map_or_else(|| listen.clone(), |site| ALL.map(|node| site.at(node)));
+        let addresses = |ports: &Ports| Vec::from_iter((1..=size as u64).map(|id| ports.of(id)));
+        let (listen, advertised) = (addresses(&ports), addresses(like.map_or(&ports, |site| &site.ports)));
         let routes = routes(&advertised, &listen);
         let mut nodes = Vec::new();
-        let mut has_small_disks = true;
-        for node in ALL {
+        let mut has_small_disks = !checks::has_shipped_timeouts();
+        for (node, listen) in listen.iter().enumerate() {
             let home = home.join(format!("node-{}", node + 1));
-            has_small_disks &= mount_small_disk(&data_dir(&home));
-            let config = configuration(node, &data_dir(&home), &listen[node], &advertised, &places);
-            nodes.push(Node::new(node as u64 + 1, &home, program.clone(), routes.clone(), &config, false)?);
+            has_small_disks = has_small_disks && mount_small_disk(&data_dir(&home));
+            let config = configuration(node, &data_dir(&home), listen, &advertised, &places);
+            // A second site has machines of its own.
+            let id = node + 1 + like.map_or(0, |_| size);
+            nodes.push(Node::new(id as u64, &home, program.clone(), routes.clone(), &config, false)?);
+            nodes[node].has_shared_disk = true;
         }
-        Ok(Site { nodes, impairments: [None; 3], places, has_small_disks, ports, roostd: program.roostd.clone() })
+        let (impairments, roostd) = (vec![None; size], program.roostd.clone());
+        Ok(Site { nodes, impairments, places, has_small_disks, ports, problems_seen: RefCell::default(), roostd })
     }
 
-    /// Prepares a cluster of one node with the addresses of this one, and with a store of its own.
-    pub fn lone_node(&self, node: usize, home: &Path, program: &Program) -> Result<Node> {
-        let (at, places) = (self.at(node), SharedPlaces { store: home.join("store"), ..self.places.clone() });
+    /// Prepares a cluster of one node with these addresses, and with a store of its own.
+    pub fn lone_node(at: &Addresses, home: &Path, backups: &Path, program: &Program) -> Result<Node> {
+        let places = SharedPlaces { store: home.join("store"), backups: backups.to_owned() };
         fs::create_dir_all(&places.store)?;
-        let config = configuration(0, &data_dir(home), &at, std::slice::from_ref(&at), &places);
-        Node::new(1, home, program.clone(), String::new(), &config, false)
+        let config = configuration(0, &data_dir(home), at, std::slice::from_ref(at), &places);
+        Node::new(0, home, program.clone(), String::new(), &config, false)
+    }
+
+    pub fn all(&self) -> Range<usize> {
+        0..self.nodes.len()
+    }
+
+    /// Whether this node is sound, and the other sound ones are a majority.
+    pub fn can_spare(&self, node: usize) -> bool {
+        self.impairments[node].is_none() && (self.sound().len() - 1) * 2 > self.nodes.len()
     }
 
     pub fn at(&self, node: usize) -> Addresses {
@@ -83,11 +100,11 @@ impl Site {
 
     /// Returns the nodes that must serve.
     pub fn sound(&self) -> Vec<usize> {
-        ALL.into_iter().filter(|node| self.impairments[*node].is_none()).collect()
+        self.all().filter(|node| self.impairments[*node].is_none()).collect()
     }
 
     pub fn is_whole(&self) -> bool {
-        self.sound().len() == ALL.len()
+        self.sound().len() == self.nodes.len()
     }
 
     /// Returns the addresses of one of the nodes that must serve.
@@ -125,9 +142,16 @@ impl Site {
         .await
     }
 
+    pub async fn problems(&self) -> Value {
+        let report = self.try_command("problems").await.unwrap_or_else(|failed| failed.output);
+        let kinds = checks::items(&report["problems"]).iter().filter_map(|problem| problem["kind"].as_str());
+        self.problems_seen.borrow_mut().extend(kinds.map(str::to_owned));
+        report
+    }
+
     /// Gives the commands that the problems print, whatever comes of them.
     pub async fn follow_remedies(&self) -> Result<(), String> {
-        let report = self.try_command("problems").await.unwrap_or_else(|failed| failed.output);
+        let report = self.problems().await;
         let lines = checks::items(&report["problems"]).iter().flat_map(|problem| checks::items(&problem["commands"]));
         // A bundle would be left in the working directory.
         for line in lines.filter_map(Value::as_str).filter(|line| !line.contains("debug bundle")) {
@@ -195,15 +219,17 @@ fn configuration(node: usize, data: &Path, listen: &Addresses, all: &[Addresses]
     let list: Vec<&String> = all.iter().map(|at| &at.peer).collect();
     let addresses =
         |at: &Addresses| format!("client: {:?}, internal: {:?}, peer: {:?}", at.client, at.internal, at.peer);
+    let [tuning, cluster_tuning, store_tuning] =
+        if checks::has_shipped_timeouts() { [""; 3] } else { [TUNING, CLUSTER_TUNING, STORE_TUNING] };
     format!(
-        "{TUNING}\
+        "{tuning}\
+         etcd: {{ enabled: true }}\n\
          node: {{ name: roost-{number}, data_dir: {data:?} }}\n\
          listen: {{ {listened}, http: {http:?} }}\n\
          advertise: {{ {advertised} }}\n\
-         cluster: {{ secret: {SECRET:?}, join: {list:?}, replace_after_ms: 2000 }}\n\
+         cluster: {{ secret: {SECRET:?}, join: {list:?}, {cluster_tuning} }}\n\
          backup: {{ url: {backups:?}, keep: 2 }}\n\
-         object_storage: {{ kind: local, root_path: {store:?}, gc_interval_ms: 2000, gc_heartbeat_ms: 700, \
-         gc_drop_tolerance_ms: 1000 }}\n",
+         object_storage: {{ kind: local, root_path: {store:?}, {store_tuning} }}\n",
         number = node + 1,
         listened = addresses(listen),
         http = listen.http,

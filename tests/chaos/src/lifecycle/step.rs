@@ -4,12 +4,19 @@ use std::fmt;
 
 use anyhow::{Result, anyhow};
 use clap::ValueEnum;
-use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde::{Deserialize, Serialize};
+
+/// The length of a random run.
+const STEPS: usize = 20;
+const NODES_MAX: usize = 5;
+/// One run in so many ends with a wait of hours.
+const RUNS_PER_LONGEST_WAIT: u32 = 200;
 
 /// What a step does. Those about one node take the step's node, and some take its variant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub enum Verb {
     Put,
     DeleteKeys,
@@ -17,6 +24,10 @@ pub enum Verb {
     Age,
     /// Begins writes that last until the next cure.
     WriteSteadily,
+    /// Until the next cure, each node has a call open whose message does not come.
+    CallSlowly,
+    /// Only the simulation waits long. A variant of 100 means four hours.
+    Wait,
     Insert,
     DeleteRows,
     Flush,
@@ -26,6 +37,11 @@ pub enum Verb {
     Truncate,
     AddField,
     Compact,
+    CompactDeletes,
+    AddPartition,
+    DropPartition,
+    SetReplicas,
+    /// With an odd variant, a backup is made in between.
     DropAndUndrop,
     /// Takes a snapshot of the collection. The next one, a drop or a cure restores and checks it.
     Snapshot,
@@ -35,6 +51,15 @@ pub enum Verb {
     Routine,
     Lead,
     Kill,
+    Restart,
+    /// SIGSTOP until the next cure.
+    Freeze,
+    /// Packets from the node, to it, or both are lost until the next cure. Only in the simulation.
+    Cut,
+    /// With an odd variant, all nodes lose it.
+    LosePower,
+    /// A running node meets a bad sector, or a flipped bit. With an odd variant it leads.
+    SpoilReads,
     /// Harms one file of a stopped node, and starts it.
     Damage,
     CopyVolume,
@@ -61,9 +86,13 @@ pub enum Verb {
     SlowStore,
     /// A change reaches the logs, but its caller and Roost get no answer, and a streaming node crashes.
     LoseAnswers,
-    CrashWorker,
-    /// A query node cannot load.
-    FillQueryNode,
+    StallWal,
+    /// A streaming or query node is lost, hangs or is busy until the next cure.
+    TroubleWorker,
+    LoseDataNode,
+    FillQueryNodes,
+    /// Only as the first step: the cluster has five nodes.
+    BeginFive,
     /// Only as the first step: all nodes begin with an older binary.
     BeginOlder,
     Upgrade,
@@ -82,12 +111,13 @@ pub enum Verb {
     Drill,
     /// Restores the last backup as a cluster of one node, at the addresses of this one.
     DrillOnSpare,
+    /// With an odd variant, an empty cluster then imports the export. Otherwise the export is undone.
     Export,
     /// Follows the remedies of `roostctl problems`, and checks everything.
     Cure,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     pub verb: Verb,
     /// From 0. The text counts from 1.
@@ -95,9 +125,25 @@ pub struct Step {
     pub variant: usize,
 }
 
-impl Step {
-    pub fn needs_older_start(&self) -> bool {
-        self.verb == Verb::BeginOlder
+/// Verbs whose features meet.
+const THEMES: [&[Verb]; 4] = {
+    use Verb::*;
+    [
+        &[Kill, Restart, Freeze, Cut, LosePower, SpoilReads, HangDisk, Damage, Lead, CallSlowly, Wait, Cure],
+        &[TroubleWorker, SetReplicas, AddPartition, DropPartition, Import, FillQueryNodes, Wait],
+        &[DeleteRows, Compact, CompactDeletes, Import, Truncate, LoseDataNode, Snapshot, Collect, Lead],
+        &[Backup, Restore, DropAndUndrop, StallWal, DeleteRows, Export],
+    ]
+};
+
+impl Verb {
+    /// Real nodes have no knobs, one version, and clocks of their own.
+    pub fn needs_simulated_nodes(self) -> bool {
+        use Verb::*;
+        matches!(
+            self,
+            ImportOld | Snapshot | LeapClocks | SlowLog | LoseAnswers | StallWal | FillQueryNodes | RestoreDropped
+        )
     }
 }
 
@@ -108,49 +154,59 @@ impl fmt::Display for Step {
     }
 }
 
-pub fn listed(steps: &[Step], between: &str) -> String {
-    steps.iter().map(Step::to_string).collect::<Vec<_>>().join(between)
+pub fn listed(steps: &[Step]) -> String {
+    steps.iter().map(Step::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Reads lines of the form `VERB [NODE [VARIANT]]`. A `#` begins a remark.
+/// Reads steps of the form `VERB [NODE [VARIANT]]`, which lines or commas separate. A `#` begins a remark.
 pub fn parse(text: &str) -> Result<Vec<Step>> {
-    let lines = text.lines().filter_map(|line| line.split('#').next()).filter(|line| !line.trim().is_empty());
+    let lines = text.lines().filter_map(|line| line.split('#').next());
+    let lines = lines.flat_map(|line| line.split(',')).filter(|line| !line.trim().is_empty());
     let step = |line: &str| {
         let mut words = line.split_whitespace();
         let verb = Verb::from_str(words.next()?, false).ok()?;
-        let node = words.next().map_or(Some(1), |word| word.parse().ok()).filter(|node| (1..=3).contains(node))?;
+        let node =
+            words.next().map_or(Some(1), |word| word.parse().ok()).filter(|node| (1..=NODES_MAX).contains(node))?;
         let variant = words.next().map_or(Some(0), |word| word.parse().ok())?;
         Some(Step { verb, node: node - 1, variant })
     };
     lines.map(|line| step(line).ok_or_else(|| anyhow!("`{line}` is not VERB [NODE [VARIANT]]"))).collect()
 }
 
-/// Draws a run. It uses only some of the verbs, so that these meet each other often.
-pub fn draw(dice: &mut StdRng, count: usize) -> Vec<Step> {
-    let mut verbs: Vec<Verb> = Verb::value_variants().sample(dice, 9).copied().collect();
+/// Draws a run. It uses only some of the verbs, mostly of one theme, so that these meet each other often.
+pub fn draw(seed: u64) -> Vec<Step> {
+    let dice = &mut StdRng::seed_from_u64(seed);
+    let theme = THEMES.get(dice.random_range(0..=THEMES.len())).copied().unwrap_or(Verb::value_variants());
+    let mut verbs = Vec::from_iter(theme.sample(dice, 5).copied()).repeat(2);
+    verbs.extend(Verb::value_variants().sample(dice, 4));
+    verbs.retain(|verb| ![Verb::BeginOlder, Verb::BeginFive, Verb::Upgrade, Verb::Downgrade].contains(verb));
     verbs.extend([Verb::Put, Verb::Insert, Verb::Flush]);
-    let is_upgrade = verbs.contains(&Verb::BeginOlder);
-    verbs.retain(|verb| ![Verb::BeginOlder, Verb::Upgrade, Verb::Downgrade].contains(verb));
-    let mut chosen = Vec::new();
-    if is_upgrade {
-        chosen.push(Verb::BeginOlder);
-        verbs.extend([Verb::Upgrade, Verb::Upgrade, Verb::Upgrade, Verb::Downgrade]);
+    let first = match dice.random_range(0..8) {
+        0 => Verb::BeginOlder,
+        1 => Verb::BeginFive,
+        2..5 => Verb::SetReplicas,
+        _ => Verb::Insert,
+    };
+    if first == Verb::BeginOlder {
+        verbs.extend([Verb::Upgrade; 6].into_iter().chain([Verb::Downgrade]));
     }
-    chosen.extend((0..count).filter_map(|_| verbs.choose(dice)));
-    let step = |verb| Step { verb, node: dice.random_range(0..3), variant: dice.random_range(0..100) };
-    chosen.into_iter().map(step).collect()
+    let chosen = Vec::from_iter([first].into_iter().chain((1..STEPS).filter_map(|_| verbs.choose(dice).copied())));
+    let nodes = if first == Verb::BeginFive { NODES_MAX } else { 3 };
+    let step = |verb| Step { verb, node: dice.random_range(0..nodes), variant: dice.random_range(0..100) };
+    let mut steps: Vec<Step> = chosen.into_iter().map(step).collect();
+    let longest_wait = Step { verb: Verb::Wait, node: 0, variant: 100 };
+    steps.extend(dice.random_ratio(1, RUNS_PER_LONGEST_WAIT).then_some(longest_wait));
+    steps
 }
 
 #[cfg(test)]
 mod tests {
-    use rand::SeedableRng;
-
     use super::*;
 
     #[test]
     fn a_printed_run_is_read_back() {
-        let steps = draw(&mut StdRng::seed_from_u64(1), 50);
-        assert_eq!(parse(&format!("# remark\n\n{}", listed(&steps, "\n"))).unwrap(), steps);
-        assert!(parse("kill 4").is_err() && parse("fly").is_err());
+        let steps = draw(1);
+        assert_eq!(parse(&format!("# remark\n\n{}", listed(&steps))).unwrap(), steps);
+        assert!(parse("kill 6").is_err() && parse("fly").is_err());
     }
 }

@@ -9,10 +9,11 @@ use roost_core::pb::sim::{Knobs, Power};
 use roost_core::state::physical_ms;
 use tokio::time::{sleep, timeout};
 
-use super::checks::{Promise, insist, items};
+use super::checks::{Promise, has_shipped_timeouts, insist, items};
 use super::clients::write_aside;
-use super::site::{ALL, Impairment};
-use super::world::{QUERY_NODE, WORKERS, World};
+use super::runner::is_simulated;
+use super::site::Impairment;
+use super::world::{WORKERS, World};
 use crate::support::streaming::Discovery;
 
 const FILLER: &str = "filler";
@@ -50,15 +51,6 @@ impl World<'_> {
         Ok(())
     }
 
-    pub async fn kill(&mut self, node: usize) -> Result<()> {
-        if !self.site.is_whole() {
-            return Ok(());
-        }
-        self.site.nodes[node].kill()?;
-        self.site.impairments[node] = Some(Impairment::Down);
-        self.site.expect_problem(&["member_down"]).await
-    }
-
     async fn open_stream(&self, node: usize) -> Result<Discovery> {
         insist(Promise::Progress, async || {
             let mut stream = Discovery::open(&self.site.at(node).internal).await.map_err(|why| why.to_string())?;
@@ -68,21 +60,27 @@ impl World<'_> {
     }
 
     pub async fn fill_disk(&mut self, node: usize, has_stream: bool) -> Result<()> {
-        if !self.site.is_whole() || !self.site.has_small_disks {
+        // A release asks the real kernel for the free space.
+        let has_simulated_disk = is_simulated() && self.tools.released.is_none();
+        if !self.site.is_whole() || !(self.site.has_small_disks || has_simulated_disk) {
             return Ok(());
         }
         let stream = self.open_stream(node).await?;
         let has_stream = has_stream && !self.older.contains(&node);
         let data = self.site.nodes[node].data_dir();
         let bytes = roost_core::cluster::data_dir::free_bytes(&data)?.saturating_sub(LEFT_FREE_BYTES);
-        Command::new("fallocate").arg(format!("--length={bytes}")).arg(data.join(FILLER)).output()?;
+        if has_simulated_disk {
+            fs::File::create(data.join(FILLER))?.set_len(bytes)?;
+        } else {
+            Command::new("fallocate").arg(format!("--length={bytes}")).arg(data.join(FILLER)).output()?;
+        }
         self.site.impairments[node] = Some(Impairment::Full);
         self.site.expect_problem(&["disk_full"]).await?;
         if has_stream { expect_end(stream, node).await } else { self.site.expect_pause(node).await }
     }
 
     pub async fn free_disks(&mut self) -> Result<()> {
-        for node in ALL {
+        for node in self.site.all() {
             if self.site.impairments[node] == Some(Impairment::Full) {
                 fs::remove_file(self.site.nodes[node].data_dir().join(FILLER))?;
                 self.site.impairments[node] = None;
@@ -103,7 +101,7 @@ impl World<'_> {
         }
         let stream = self.open_stream(node).await?;
         let removal = format!("member remove {}", self.site.id_of(node).await?);
-        if !self.site.is_whole() {
+        if !self.site.can_spare(node) {
             let refusal = self.site.try_command(&removal).await.err();
             Promise::Majority.require(refusal.is_some(), || format!("`{removal}` left no sound majority"))?;
             return self.put().await;
@@ -140,7 +138,7 @@ impl World<'_> {
         self.site.command(&format!("operator remove {ADMIN}")).await?;
         let is_checked =
             |node: &usize| self.site.impairments[*node] != Some(Impairment::Foreign) && !self.older.contains(node);
-        for node in ALL.iter().copied().filter(is_checked) {
+        for node in self.site.all().filter(is_checked) {
             let mut roostctl = self.site.roostctl(&[node]);
             roostctl.variables = vec![("ROOST_OPERATOR", ADMIN.into()), ("ROOST_OPERATOR_PASSWORD", PASSWORD.into())];
             for command in [&["log", "level", "info"][..], &["user", "list"]] {
@@ -169,22 +167,6 @@ impl World<'_> {
         self.site.nodes.iter().try_for_each(|node| node.slow_store(SLOW_STORE_US, refused_percent))
     }
 
-    /// The node of each role that has a second one.
-    pub async fn crash_worker(&mut self, variant: usize) -> Result<()> {
-        if std::mem::replace(&mut self.has_troubled_workers, true) {
-            return Ok(());
-        }
-        self.sim.power([WORKERS[1], QUERY_NODE][variant % 2], Power::Crashed).await?;
-        self.check_rows().await
-    }
-
-    pub async fn fill_query_node(&mut self) -> Result<()> {
-        if std::mem::replace(&mut self.has_troubled_workers, true) {
-            return Ok(());
-        }
-        Ok(self.sim.turn(QUERY_NODE, Knobs { full_disk: true, ..Knobs::default() }).await?)
-    }
-
     pub async fn leap_clocks(&mut self) -> Result<()> {
         if !self.older.is_empty() {
             return Ok(());
@@ -200,7 +182,10 @@ impl World<'_> {
         // So one backup has a name from the future.
         self.back_up().await?;
         self.site.nodes.iter().try_for_each(|node| node.step_clock(0))?;
-        self.expect_scheduled_run().await?;
+        // The shipped schedule has only one run in an hour.
+        if !has_shipped_timeouts() {
+            self.expect_scheduled_run().await?;
+        }
         self.site.expect_problem(&["clock_ahead"]).await
     }
 
@@ -230,7 +215,7 @@ impl World<'_> {
 
     /// A downgrade is possible while another node has the older binary.
     pub async fn change_binary(&mut self, node: usize, is_older: bool) -> Result<()> {
-        let has_sound_others = ALL.iter().all(|other| *other == node || self.site.impairments[*other].is_none());
+        let has_sound_others = self.site.all().all(|other| other == node || self.site.impairments[other].is_none());
         let is_running = matches!(self.site.impairments[node], None | Some(Impairment::Full));
         if self.older.is_empty() || self.older.contains(&node) == is_older || !has_sound_others || !is_running {
             return Ok(());
@@ -256,14 +241,19 @@ impl World<'_> {
         self.site.nodes.iter().try_for_each(|node| node.slow_store(0, 0))?;
         self.site.nodes.iter().try_for_each(|node| node.slow_sync(0))?;
         self.free_disks().await?;
-        for node in ALL {
+        for node in self.site.all() {
             match self.site.impairments[node] {
                 Some(Impairment::Down) => self.site.nodes[node].start()?,
-                Some(Impairment::Foreign | Impairment::Removed) => self.replace(node).await?,
-                Some(Impairment::Full) | None => {}
+                Some(Impairment::Unreachable) => self.reconnect(node)?,
+                _ => {}
             }
         }
-        self.site.impairments = [None; 3];
+        for node in self.site.all() {
+            if matches!(self.site.impairments[node], Some(Impairment::Foreign | Impairment::Removed)) {
+                self.replace(node).await?;
+            }
+        }
+        self.site.impairments.fill(None);
         for number in WORKERS {
             self.sim.turn(number, Knobs::default()).await?;
         }

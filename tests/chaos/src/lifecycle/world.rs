@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -12,7 +13,8 @@ use tokio::task::JoinSet;
 
 use super::Tools;
 use super::checks::{self, Promise};
-use super::site::{ALL, SharedPlaces, Site};
+use super::serving::KnownPartition;
+use super::site::{SharedPlaces, Site};
 use super::snapshots::KnownSnapshot;
 use super::step::{Step, Verb};
 use crate::load::rows;
@@ -20,7 +22,9 @@ use crate::support::sim::Sim;
 
 /// The numbers of the simulated nodes: two streaming nodes, two query nodes and a data node.
 pub const WORKERS: [u32; 5] = [1, 2, 3, 4, 5];
-pub const QUERY_NODE: u32 = 3;
+pub const STREAMING_NODES: [u32; 2] = [1, 2];
+pub const QUERY_NODES: [u32; 2] = [3, 4];
+pub const DATA_NODE: u32 = 5;
 const SIM_PORTS: u64 = 9;
 
 /// What the cluster has acknowledged.
@@ -52,6 +56,8 @@ pub struct KnownBackup {
     pub keys: BTreeSet<String>,
     /// The rows that were imported afterwards. The logs bring all other changes back.
     pub later_rows: BTreeSet<i64>,
+    /// The rows of the collection, if that was dropped at the time.
+    pub dropped_rows: Option<BTreeSet<i64>>,
 }
 
 pub struct World<'t> {
@@ -64,6 +70,7 @@ pub struct World<'t> {
     pub model: Model,
     /// Names the collection, and no files.
     pub collection: ImportRequestInternal,
+    pub partitions: Vec<KnownPartition>,
     pub backup: Option<KnownBackup>,
     pub snapshot: Option<KnownSnapshot>,
     /// The nodes that run an older binary.
@@ -76,11 +83,12 @@ pub struct World<'t> {
 }
 
 impl<'t> World<'t> {
-    pub fn new(tools: &'t Tools, begins_older: bool) -> Result<Self> {
+    pub fn new(tools: &'t Tools, first: Option<Verb>) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("roost-lifecycle-").tempdir_in(&tools.data)?;
         let places = SharedPlaces { store: home.path().join("store"), backups: home.path().join("backups") };
         fs::create_dir(&places.store)?;
-        let site = Site::new(&home.path().join("main"), &tools.program, places, None)?;
+        let size = if first == Some(Verb::BeginFive) { 5 } else { 3 };
+        let site = Site::new(&home.path().join("main"), &tools.program, places, size, None)?;
         let sim = start_workers(&site, &tools.sim, home.path())?;
         Ok(World {
             site,
@@ -89,9 +97,10 @@ impl<'t> World<'t> {
             tools,
             model: Model::default(),
             collection: ImportRequestInternal::default(),
+            partitions: Vec::new(),
             backup: None,
             snapshot: None,
-            older: if begins_older { ALL.into() } else { BTreeSet::new() },
+            older: (0..size).filter(|_| first == Some(Verb::BeginOlder)).collect(),
             volumes: BTreeMap::new(),
             has_troubled_workers: false,
             runs_milvus_3: false,
@@ -101,7 +110,7 @@ impl<'t> World<'t> {
 
     /// Founds the cluster, with a loaded collection and node 1 as its leader.
     pub async fn begin(&mut self) -> Result<()> {
-        for node in ALL {
+        for node in self.site.all() {
             self.install(node, self.older.contains(&node));
         }
         self.site.start_all()?;
@@ -129,7 +138,29 @@ impl<'t> World<'t> {
         Ok(())
     }
 
+    /// Returns the kinds of problem that were shown, and the alarming lines of the nodes' logs without their digits.
+    pub fn reached(&self) -> Result<BTreeSet<String>> {
+        let mut reached = self.site.problems_seen.borrow().clone();
+        for node in self.site.nodes.iter().filter(|node| node.log().exists()) {
+            let log = fs::read(node.log())?;
+            let is_alarming = |line: &&str| [" WARN ", " ERROR ", "panicked"].iter().any(|word| line.contains(word));
+            let log = String::from_utf8_lossy(&log);
+            reached.extend(log.lines().filter(is_alarming).map(|line| line.replace(char::is_numeric, "")));
+        }
+        Ok(reached)
+    }
+
+    /// Marks a place in the logs of all nodes.
+    pub fn note(&self, text: &str) -> Result<()> {
+        let append = |log| writeln!(fs::File::options().append(true).open(log)?, "==> {text}");
+        Ok(self.site.nodes.iter().try_for_each(|node| append(node.log()))?)
+    }
+
     pub async fn take(&mut self, step: Step) -> Result<()> {
+        if step.node >= self.site.nodes.len() || (self.tools.has_real_nodes && step.verb.needs_simulated_nodes()) {
+            return Ok(());
+        }
+        self.note(&step.to_string())?;
         // Boxed, because the futures of the steps are large.
         let taken = Box::pin(self.dispatch(step)).await;
         // A node that has ended is the cause of whatever else went wrong.
@@ -143,6 +174,8 @@ impl<'t> World<'t> {
             Verb::DeleteKeys => self.delete_keys().await,
             Verb::Age => self.age().await,
             Verb::WriteSteadily => self.write_steadily(node),
+            Verb::CallSlowly => self.call_slowly(),
+            Verb::Wait => self.wait(variant).await,
             Verb::Insert => self.insert().await,
             Verb::DeleteRows => self.delete_rows().await,
             Verb::Flush => self.flush().await,
@@ -151,13 +184,22 @@ impl<'t> World<'t> {
             Verb::Truncate => self.truncate().await,
             Verb::AddField => self.add_field().await,
             Verb::Compact => self.compact().await,
-            Verb::DropAndUndrop => self.drop_and_undrop().await,
+            Verb::CompactDeletes => self.compact_deletes().await,
+            Verb::AddPartition => self.add_partition().await,
+            Verb::DropPartition => self.drop_oldest_partition().await,
+            Verb::SetReplicas => self.set_replicas(if variant % 4 == 1 { 1 } else { 2 }).await,
+            Verb::DropAndUndrop => self.drop_and_undrop(variant % 2 == 1).await,
             Verb::Snapshot => self.snapshot().await,
             Verb::Collect => self.collect().await,
             Verb::Backup => self.back_up().await.map(drop),
             Verb::Routine => self.routine(variant).await,
             Verb::Lead => self.lead(node).await,
             Verb::Kill => self.kill(node).await,
+            Verb::Restart => self.restart(node).await,
+            Verb::Freeze => self.freeze(node).await,
+            Verb::Cut => self.cut(node, variant).await,
+            Verb::LosePower => self.lose_power(node, variant % 2 == 1).await,
+            Verb::SpoilReads => self.spoil_reads(node, variant % 2 == 1, variant % 4 >= 2).await,
             Verb::Damage => self.damage(node, variant).await,
             Verb::CopyVolume => self.copy_volume(node).await,
             Verb::RollBack => self.roll_back(node).await,
@@ -173,9 +215,11 @@ impl<'t> World<'t> {
             Verb::SlowLog => self.slow_log().await,
             Verb::SlowStore => self.slow_store(variant % 2 == 1),
             Verb::LoseAnswers => self.lose_answers(variant).await,
-            Verb::CrashWorker => self.crash_worker(variant).await,
-            Verb::FillQueryNode => self.fill_query_node().await,
-            Verb::BeginOlder => Ok(()),
+            Verb::StallWal => self.stall_wal(variant).await,
+            Verb::TroubleWorker => self.trouble_worker(variant).await,
+            Verb::LoseDataNode => self.lose_data_node().await,
+            Verb::FillQueryNodes => self.fill_query_nodes().await,
+            Verb::BeginOlder | Verb::BeginFive => Ok(()),
             Verb::Upgrade => self.change_binary(node, false).await,
             Verb::Downgrade => self.change_binary(node, true).await,
             Verb::Restore => self.restore(None).await,
@@ -185,17 +229,18 @@ impl<'t> World<'t> {
             Verb::Recover => self.recover(node).await,
             Verb::Drill => self.drill(variant % 2 == 1).await,
             Verb::DrillOnSpare => self.drill_on_spare(node).await,
-            Verb::Export => self.export().await,
+            Verb::Export => self.export(variant % 2 == 1).await,
             Verb::Cure => self.cure_and_check().await,
         }
     }
 }
 
 fn start_workers(site: &Site, program: &Path, home: &Path) -> Result<Sim> {
-    let roles = ["--nodes=2", "--query-nodes=2", "--data-nodes=1", "--register=etcd", "--ttl=3"];
+    let ttl = if checks::has_shipped_timeouts() { "--ttl=15" } else { "--ttl=3" };
+    let roles = ["--nodes=2", "--query-nodes=2", "--data-nodes=1", "--register=etcd", ttl];
     let mut arguments = roles.map(str::to_owned).to_vec();
-    arguments.extend(ALL.map(|node| format!("--endpoint={}", site.at(node).internal)));
-    arguments.extend(ALL.map(|node| format!("--etcd-endpoint={}", site.at(node).client)));
+    arguments.extend(site.all().map(|node| format!("--endpoint={}", site.at(node).internal)));
+    arguments.extend(site.all().map(|node| format!("--etcd-endpoint={}", site.at(node).client)));
     arguments.extend(["store", "store-root"].map(|option| format!("--{option}={}", site.places.store.display())));
     Ok(Sim::start(program, home, &site.ports.of(SIM_PORTS).client, &arguments)?)
 }

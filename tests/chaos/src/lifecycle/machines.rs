@@ -1,0 +1,153 @@
+//! The troubles of the machines that Roost runs on, and the passing of time.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use roost_core::pb::milvus::CreateCollectionRequest;
+use tokio::time::{Instant, sleep};
+use tonic::client::Grpc;
+use tonic_prost::ProstCodec;
+
+use super::checks::{Promise, insist};
+use super::runner::is_simulated;
+use super::site::Impairment;
+use super::world::World;
+use crate::support::client::channel;
+
+/// The machine of the clients, of `roostctl` and of Milvus' nodes. Those of Roost follow.
+const CALLERS_HOST: usize = 0;
+const SLOW_CALL_TIME: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+#[allow(unsafe_code, reason = "the function exists only under lockstep")]
+fn set_cut(from: usize, to: usize, is_cut: bool) -> Result<()> {
+    // SAFETY: The name is a C string.
+    let function = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c"lockstep_cut".as_ptr()) };
+    ensure!(!function.is_null(), "only the simulation cuts links");
+    // SAFETY: This is its signature in tests/lockstep.
+    let function: extern "C" fn(u8, u8, bool) = unsafe { std::mem::transmute(function) };
+    function(from.try_into()?, to.try_into()?, is_cut);
+    Ok(())
+}
+
+/// A call whose message never comes.
+async fn call_slowly(address: &str) {
+    let mut request = tonic::Request::new(futures::stream::pending::<CreateCollectionRequest>());
+    request.set_timeout(SLOW_CALL_TIME);
+    let path = http::uri::PathAndQuery::from_static("/milvus.proto.milvus.MilvusService/CreateCollection");
+    let mut grpc = Grpc::new(channel(address));
+    if grpc.ready().await.is_ok() {
+        let _ = grpc.client_streaming(request, path, ProstCodec::<_, ()>::default()).await;
+    }
+}
+
+impl World<'_> {
+    pub async fn kill(&mut self, node: usize) -> Result<()> {
+        if !self.site.can_spare(node) {
+            return Ok(());
+        }
+        self.site.nodes[node].kill()?;
+        self.do_without(node, Impairment::Down, &["member_down"]).await
+    }
+
+    pub async fn freeze(&mut self, node: usize) -> Result<()> {
+        if !self.site.can_spare(node) {
+            return Ok(());
+        }
+        self.site.nodes[node].pause()?;
+        self.do_without(node, Impairment::Unreachable, &["member_down"]).await
+    }
+
+    /// The variant chooses the directions, and whether callers are cut off too.
+    pub async fn cut(&mut self, node: usize, variant: usize) -> Result<()> {
+        if !self.site.can_spare(node) || !is_simulated() {
+            return Ok(());
+        }
+        let peers = self.site.all().filter(|other| *other != node).map(|other| other + 1);
+        for other in peers.chain((variant % 4 == 0).then_some(CALLERS_HOST)) {
+            let directions = [(node + 1, other), (other, node + 1)].into_iter().enumerate();
+            directions.filter(|(at, _)| *at != variant % 3).try_for_each(|(_, (from, to))| set_cut(from, to, true))?;
+        }
+        self.do_without(node, Impairment::Unreachable, &["member_down", "member_behind"]).await
+    }
+
+    pub fn reconnect(&mut self, node: usize) -> Result<()> {
+        for other in (CALLERS_HOST..=self.site.nodes.len()).filter(|_| is_simulated()) {
+            set_cut(node + 1, other, false)?;
+            set_cut(other, node + 1, false)?;
+        }
+        self.site.nodes[node].resume()
+    }
+
+    async fn do_without(&mut self, node: usize, impairment: Impairment, problems: &[&str]) -> Result<()> {
+        self.site.impairments[node] = Some(impairment);
+        self.expect_service().await?;
+        self.site.expect_problem(problems).await
+    }
+
+    pub async fn restart(&mut self, node: usize) -> Result<()> {
+        if !self.site.can_spare(node) {
+            return Ok(());
+        }
+        self.site.nodes[node].terminate()?;
+        self.expect_exit(node, 0, Promise::Commands).await?;
+        self.site.nodes[node].start()?;
+        self.check_keys().await
+    }
+
+    pub async fn expect_exit(&mut self, node: usize, code: i32, promise: Promise) -> Result<()> {
+        let node = &mut self.site.nodes[node];
+        insist(promise, async || match node.has_exited_with(code) {
+            Ok(true) => Ok(()),
+            _ => Err(format!("node {} has not ended with code {code}", node.id)),
+        })
+        .await
+    }
+
+    /// With `hits_all`, this node returns first, and alone for a while.
+    pub async fn lose_power(&mut self, node: usize, hits_all: bool) -> Result<()> {
+        if !self.site.is_whole() {
+            return Ok(());
+        }
+        for hit in self.site.all().filter(|other| hits_all || *other == node) {
+            self.site.nodes[hit].lose_power(true)?;
+        }
+        self.site.nodes[node].start()?;
+        if hits_all {
+            self.site.expect_problem(&["no_quorum"]).await?;
+        }
+        self.site.start_all()?;
+        self.check_keys().await?;
+        self.check_rows().await
+    }
+
+    pub fn call_slowly(&mut self) -> Result<()> {
+        for address in self.site.all().map(|node| self.site.at(node).client) {
+            self.writers.spawn(async move {
+                loop {
+                    tokio::join!(call_slowly(&address), sleep(Duration::from_millis(200)));
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// The longer waits outlast the timeout of a load, and the retention of dropped files.
+    pub async fn wait(&mut self, variant: usize) -> Result<()> {
+        let seconds = match variant {
+            _ if !is_simulated() => 2,
+            ..60 => 20,
+            60..85 => 120,
+            85..100 => 660,
+            _ => 15_000,
+        };
+        let until = Instant::now() + Duration::from_secs(seconds);
+        while Instant::now() < until {
+            sleep(CHECK_INTERVAL.min(until - Instant::now())).await;
+            self.check_running()?;
+            self.check_rows().await?;
+        }
+        self.site.problems().await;
+        self.site.check_files().await
+    }
+}
