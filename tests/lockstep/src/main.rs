@@ -27,7 +27,7 @@ fn main() -> io::Result<ExitCode> {
         .env("TMPDIR", &folder)
         .stdin(Stdio::null())
         .status()?;
-    if status.success() && env::var_os("LOCKSTEP_KEEP").is_none() {
+    if status.success() {
         fs::remove_dir_all(&folder)?;
     }
     Ok(ExitCode::from(status.code().unwrap_or(1) as u8))

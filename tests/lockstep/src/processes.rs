@@ -12,11 +12,14 @@ use crate::descriptors::{self, DescriptorTable};
 use crate::libc_calls::real;
 use crate::scheduler::{self, own_process};
 use crate::world::{self, now, world};
-use crate::{MILLISECOND, NEVER, epoll};
+use crate::{MICROSECOND, MILLISECOND, NEVER, epoll};
 
 /// The programs whose names begin so join the run. Any other, such as `cp`, runs to its end while the clock stands.
 const SIMULATED_PROGRAMS: [&str; 3] = ["roost", "setpriv", "kill"];
-const START_TIME: u64 = 30 * MILLISECOND;
+const START_TIME_MIN: u64 = 30 * MILLISECOND;
+const TURNS_PER_START: u64 = 750;
+/// About what a thread of an unoptimised node computes between two waits.
+const DEFAULT_TURN_COST: u64 = 200 * MICROSECOND;
 const FIRST_PROCESS: u8 = 0;
 
 #[used]
@@ -72,7 +75,7 @@ extern "C" fn join() {
 
 fn begin_run() -> u8 {
     world().random_state.set(variable("LOCKSTEP_SEED").unwrap_or(0));
-    world().scheduler.turn_cost.set(variable("LOCKSTEP_TURN_NS").unwrap_or(1));
+    world().scheduler.turn_cost.set(variable("LOCKSTEP_TURN_NS").unwrap_or(DEFAULT_TURN_COST));
     world().launcher.set(unsafe { libc::getppid() });
     Process::at(FIRST_PROCESS).pid.set(unsafe { real::getpid() });
     scheduler::give_turn(scheduler::add_thread(FIRST_PROCESS, 0));
@@ -139,7 +142,8 @@ pub unsafe fn spawn(
     let joins = SIMULATED_PROGRAMS.iter().any(|prefix| name.starts_with(prefix));
     let slot = joins.then(|| slot_of(0).unwrap_or_else(|| abort_run("too many processes")));
     if let Some(slot) = slot {
-        Process::at(slot).first_thread.set(scheduler::add_thread(slot, START_TIME));
+        let start_time = START_TIME_MIN.max(world().scheduler.turn_cost.get() * TURNS_PER_START);
+        Process::at(slot).first_thread.set(scheduler::add_thread(slot, start_time));
     }
     let variables = child_environment(environment, slot);
     let pointers: Vec<_> = variables.iter().map(|variable| variable.as_ptr()).chain([null()]).collect();

@@ -86,10 +86,11 @@ extern "C" fn lockstep_cut(from: u8, to: u8, is_cut: bool) {
     world().network.cuts[usize::from(from)][usize::from(to)].set(is_cut);
 }
 
+/// As with `SO_REUSEADDR`, a TCP socket holds its port only once it listens.
 fn bound_to(address: SocketAddrV4, is_udp: bool) -> Option<&'static Description> {
     sockets().find(|one| {
         let local = one.socket.local.get();
-        matches!(one.socket.state.get(), SocketState::Bound | SocketState::Listening)
+        one.socket.state.get() == if is_udp { SocketState::Bound } else { SocketState::Listening }
             && (local.port(), one.socket.is_udp.get()) == (address.port(), is_udp)
             && (local.ip() == address.ip() || local.ip().is_unspecified() || address.ip().is_unspecified())
     })
@@ -160,8 +161,7 @@ impl Description {
 
     fn shake_hands(&self) {
         let socket = &self.socket;
-        let listens = |bound: &&Description| bound.socket.state.get() == SocketState::Listening;
-        let Some(listener) = bound_to(socket.remote.get(), false).filter(listens) else {
+        let Some(listener) = bound_to(socket.remote.get(), false) else {
             socket.error.set(libc::ECONNREFUSED);
             return socket.state.set(SocketState::Closed);
         };

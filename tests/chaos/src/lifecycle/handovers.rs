@@ -190,13 +190,17 @@ impl World<'_> {
         let config = format!("--config={}", trial.config_file().display());
         let restored = self.site.roostctl(&[]).json(&["--yes", "backup", "restore", &backup.name, &config]).await;
         restored.map_err(|failed| Promise::Progress.broken(failed.text))?;
+        // They would take the trial for their cluster.
+        self.power_workers(Power::Crashed).await?;
         trial.start()?;
         insist(Promise::Progress, async || read_keys(&self.site.at(node)).await).await?;
         // Nothing shows that a roll call has let the nodes be. They make one each second.
         sleep(CHANCE / 2).await;
         trial.kill()?;
+        self.power_workers(Power::Running).await?;
         self.check_running()?;
-        self.put().await
+        self.put().await?;
+        self.check_rows().await
     }
 
     /// Returns the manifests of the backups that the original keeps, even if they are missing.

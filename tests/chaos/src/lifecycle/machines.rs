@@ -64,7 +64,7 @@ impl World<'_> {
             return Ok(());
         }
         let peers = self.site.all().filter(|other| *other != node).map(|other| other + 1);
-        for other in peers.chain((variant % 4 == 0).then_some(CALLERS_HOST)) {
+        for other in peers.chain(variant.is_multiple_of(4).then_some(CALLERS_HOST)) {
             let directions = [(node + 1, other), (other, node + 1)].into_iter().enumerate();
             directions.filter(|(at, _)| *at != variant % 3).try_for_each(|(_, (from, to))| set_cut(from, to, true))?;
         }
