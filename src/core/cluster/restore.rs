@@ -12,8 +12,8 @@
 //!   old cluster, which may still run, would be assigned channels and would fence out its own coordinator. Other leases
 //!   stay.
 //! - Events are deleted and their ids skipped, so that subscribers learn that they missed some.
-//! - Physical channels have no owner, and their next terms are beyond any that the old cluster assigned. They
-//!   get one after a quarantine, which outlasts the old streaming nodes.
+//! - Physical channels have no owner. They get one after a quarantine, which outlasts the old streaming nodes. Their
+//!   terms are skipped and go on from the time, beyond any that the old cluster or an earlier restore assigned.
 //! - No files are deleted until an operator releases garbage collection, because the object store may have files that
 //!   are newer than the backup.
 

@@ -6,6 +6,7 @@ use roost_raft::kv::{Read, Txn};
 
 use super::command::{AssignOrder, PChannelReply};
 use super::read::{find, streaming, streaming_node};
+use super::restore::lowest_term;
 use crate::error::Rejection;
 use crate::pb::store::{self, PChannelState};
 use crate::state::channel::{self, ChannelNames, PCHANNELS};
@@ -117,7 +118,7 @@ pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, orders: &[AssignOrder]) -
     let mut terms = Vec::with_capacity(orders.len());
     let mut changed = false;
     for order in orders {
-        let done = assign_one(ctx.txn, ctx.now_ms, order)?;
+        let done = assign_one(ctx, order)?;
         changed |= matches!(done, Some(Assigned::New(_)));
         terms.push(done.map(Assigned::term));
     }
@@ -145,8 +146,8 @@ impl Assigned {
 }
 
 /// Returns `None` if the order is obsolete.
-fn assign_one(txn: &mut Txn<'_>, now_ms: u64, order: &AssignOrder) -> Result<Option<Assigned>, Refusal> {
-    let (Some(mut row), Some(worker)) = (find(txn, &order.name)?, streaming_node(txn, order.node)?) else {
+fn assign_one(ctx: &mut CommandContext<'_, '_>, order: &AssignOrder) -> Result<Option<Assigned>, Refusal> {
+    let (Some(mut row), Some(worker)) = (find(ctx.txn, &order.name)?, streaming_node(ctx.txn, order.node)?) else {
         return Ok(None);
     };
     if row.term != order.term {
@@ -156,12 +157,15 @@ fn assign_one(txn: &mut Txn<'_>, now_ms: u64, order: &AssignOrder) -> Result<Opt
     if has_it && row.state() == PChannelState::Assigned {
         return Ok(Some(Assigned::Same(row.term)));
     }
+    let lowest = lowest_term(ctx, &row)?;
+    let (txn, now_ms) = (&mut *ctx.txn, ctx.now_ms);
     if let Some(node) = row.node.take() {
         let past = store::PChannelTerm { term: row.term, node: Some(node), ..store::PChannelTerm::default() };
         row.histories.push(past);
     }
     row.histories = still_there(txn, std::mem::take(&mut row.histories))?;
-    row.term = row.term.checked_add(1).ok_or_else(|| Rejection::Internal { detail: "no term is left".into() })?;
+    let next = row.term.checked_add(1).ok_or_else(|| Rejection::Internal { detail: "no term is left".into() })?;
+    row.term = next.max(lowest);
     row.node = Some(store::StreamingNode { server_id: worker.id, address: worker.address });
     row.set_state(PChannelState::Assigning);
     row.changed_ms = now_ms;

@@ -197,3 +197,26 @@ fn a_restored_cluster_uses_new_terms() {
     let terms = world.view().pchannel_terms(&pchannel_name(0)).unwrap();
     assert_eq!(terms.iter().map(|past| past.term).collect::<Vec<_>>(), [1101], "the old cluster's are not its own");
 }
+
+#[test]
+fn a_later_restore_assigns_higher_terms() {
+    let first_term = |apply_version: u32, restores: u32, minutes: u64| {
+        let mut world = World { apply_version, ..world(1) };
+        let node = join(&mut world, WorkerRole::StreamingNode);
+        let mut txn = roost_raft::kv::Txn::new(&world.tables);
+        crate::state::quarantine::begin(&mut txn).unwrap();
+        pchannel::skip_terms(&mut txn, restores << 20).unwrap();
+        let rows = txn.into_rows();
+        world.tables.commit(rows);
+        let [first, second] = [minutes, minutes + 1].map(|minutes| {
+            let orders = vec![order(0, row(&world, 0).term, node)];
+            world.run_at(START_MS + minutes * 60_000, None, Command::PChannel(PChannelCommand::Assign { orders }));
+            row(&world, 0).term
+        });
+        assert_eq!(second, first + 1, "only the first term follows the time");
+        first
+    };
+    assert!(first_term(12, 1, 1) + 1 < first_term(12, 1, 3), "of the same backup");
+    assert!(first_term(12, 2, 1) + 1 < first_term(12, 1, 3), "of an older backup");
+    assert_eq!(first_term(11, 1, 1), (1 << 20) + 2);
+}
