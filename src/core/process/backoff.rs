@@ -2,6 +2,17 @@
 
 use std::time::Duration;
 
+use tokio::sync::watch;
+
+/// Waits for a change, at most for `pause`. A closed channel waits it out, so that the caller's loop does not spin.
+pub async fn pause_until_change<T>(pause: Duration, changes: &mut watch::Receiver<T>) {
+    tokio::select! {
+        biased;
+        Ok(()) = changes.changed() => {}
+        () = tokio::time::sleep(pause) => {}
+    }
+}
+
 /// Each pause is longer than the previous one, up to a maximum.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
@@ -61,6 +72,18 @@ mod tests {
         assert_eq!(backoff.pause(), ms(10));
         backoff.slow_down();
         assert_eq!(backoff.pause(), ms(35));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_ends_the_pause_and_a_closed_channel_does_not() {
+        let (sender, mut changes) = watch::channel(());
+        let (began, pause) = (tokio::time::Instant::now(), Duration::from_secs(1));
+        sender.send(()).unwrap();
+        pause_until_change(pause, &mut changes).await;
+        assert!(began.elapsed() < pause);
+        drop(sender);
+        pause_until_change(pause, &mut changes).await;
+        assert!(began.elapsed() >= pause);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use roost_core::limits;
 use roost_core::pb::DOCUMENTED_DESCRIPTOR_SET;
 use roost_core::pb::milvus::milvus_service_server::MilvusServiceServer;
 use roost_core::pb::relay::relay_server::RelayServer;
+use roost_core::process::backoff::pause_until_change;
 use roost_core::rpc::Middleware;
 use roost_core::rpc::component::limited;
 use roost_rootcoord::ListingLayer;
@@ -107,7 +108,7 @@ pub(super) fn health(node: &Node) -> (HealthServer<impl HealthApi + use<>>, Join
                 reporter.set_service_status(*name, status).await;
             }
             // An election wakes this task. Only a check detects a shutdown or a lost quorum.
-            let _ = tokio::time::timeout(pause, leadership.changed()).await;
+            pause_until_change(pause, &mut leadership).await;
             health.probe().await;
             pause = if health.without_quorum() { RECOVERY_INTERVAL } else { HEALTH_INTERVAL };
         }

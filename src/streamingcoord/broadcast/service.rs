@@ -96,9 +96,9 @@ impl BroadcastService {
                 }
             }
             tokio::select! {
-                // Neither channel is closed before this node stops.
-                _ = changes.changed() => {}
-                _ = leadership.changed() => {}
+                // A closed channel must not end the wait, or this loop would spin once Raft has ended.
+                Ok(()) = changes.changed() => {}
+                Ok(()) = leadership.changed() => {}
                 () = tokio::time::sleep(LOOK_EVERY) => look_at_facts = true,
                 () = tokio::time::sleep_until(deadline.into()) => {
                     let why = error.map(|error| format!(": {error}")).unwrap_or_default();

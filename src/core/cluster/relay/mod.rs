@@ -35,7 +35,7 @@ use crate::cluster::replica::{self, Replica};
 use crate::error::Rejection;
 use crate::limits;
 use crate::pb::relay::{KeepAlive, question};
-use crate::process::backoff::Backoff;
+use crate::process::backoff::{Backoff, pause_until_change};
 use crate::process::metrics::Metrics;
 use crate::state::{Command, Reply, codec};
 use crate::trace::{self, Phase};
@@ -156,7 +156,7 @@ impl Relay {
             }
             // A change of leader triggers the next attempt at once.
             let _phase = trace::enter(Phase::LeaderWait);
-            let _ = tokio::time::timeout(backoff.pause(), leadership.changed()).await;
+            pause_until_change(backoff.pause(), &mut leadership).await;
         }
     }
 

@@ -15,7 +15,7 @@ use roost_core::cluster::proposer::read_reply;
 use roost_core::cluster::retry::{self, Attempt};
 use roost_core::error::Rejection;
 use roost_core::limits;
-use roost_core::process::backoff::Backoff;
+use roost_core::process::backoff::{Backoff, pause_until_change};
 use roost_core::rpc::body::{ReplyLength, whole};
 use roost_core::rpc::{HttpService, local};
 use roost_core::trace::{self, Phase};
@@ -186,7 +186,7 @@ impl Attempts<'_> {
             }
             let _phase = trace::enter(Phase::LeaderWait);
             // A change of leader triggers the next attempt at once.
-            let _ = tokio::time::timeout(backoff.pause(), leadership.changed()).await;
+            pause_until_change(backoff.pause(), &mut leadership).await;
             self.has_waited = true;
         }
     }
