@@ -21,7 +21,7 @@ impl VitalsSource {
         let config = self.config.get();
         let (certificate, ends_s) = self.tls.first_end().unwrap_or_default();
         admin::Vitals {
-            settings_hash: format!("{VERSION} {}", config.shared_hash()),
+            settings_hash: format!("{VERSION} {}", self.config.shared_hash()),
             certificate,
             certificate_ends_ms: ends_s.saturating_mul(1000),
             recent_elections: u32::try_from(recent_elections).unwrap_or(u32::MAX),

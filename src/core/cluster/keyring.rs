@@ -62,10 +62,18 @@ impl Keyring {
     pub async fn follow(self: Arc<Self>) {
         loop {
             tokio::time::sleep(SECRET_FILES_INTERVAL).await;
+            if !self.may_have_files() {
+                continue;
+            }
             let keyring = self.clone();
             // A panic has been printed, and the next round tries again.
             let _ = tokio::task::spawn_blocking(move || keyring.poll()).await;
         }
+    }
+
+    /// Does not wait for the lock, whose holder may be reading a file.
+    fn may_have_files(&self) -> bool {
+        self.settings.try_lock().is_none_or(|settings| settings.iter().any(|setting| setting.file.is_some()))
     }
 
     fn poll(&self) {
@@ -131,6 +139,7 @@ mod tests {
         let mut config = Config::default();
         config.cluster.secret_file = Some(path.clone());
         let keyring = Keyring::of(&config);
+        assert!(keyring.may_have_files() && !Keyring::of(&Config::default()).may_have_files());
         for (content, sent) in [("", OLD), ("", OLD), (&NEW[..20], OLD), (NEW, OLD), (NEW, NEW)] {
             std::fs::write(&path, content).unwrap();
             keyring.poll();

@@ -1,8 +1,9 @@
 //! The configuration in force on a running node.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Config;
@@ -13,15 +14,32 @@ use super::Config;
 pub struct LiveConfig {
     current: Arc<ArcSwap<Config>>,
     changed: watch::Sender<()>,
+    /// The configuration that was hashed last, and its hash.
+    hashed: Arc<Mutex<(Weak<Config>, String)>>,
 }
 
 impl LiveConfig {
     pub fn new(config: Config) -> Self {
-        LiveConfig { current: Arc::new(ArcSwap::from_pointee(config)), changed: watch::Sender::new(()) }
+        LiveConfig {
+            current: Arc::new(ArcSwap::from_pointee(config)),
+            changed: watch::Sender::new(()),
+            hashed: Arc::default(),
+        }
     }
 
     pub fn get(&self) -> Arc<Config> {
         self.current.load_full()
+    }
+
+    /// Returns [`Config::shared_hash`], which is computed once for each configuration.
+    pub fn shared_hash(&self) -> String {
+        let config = self.get();
+        let current = Arc::downgrade(&config);
+        let mut hashed = self.hashed.lock();
+        if !hashed.0.ptr_eq(&current) {
+            *hashed = (current, config.shared_hash());
+        }
+        hashed.1.clone()
     }
 
     /// Wakes a task that sleeps for a configured time. Subscribe before the first read.
@@ -40,5 +58,19 @@ impl LiveConfig {
 impl Default for LiveConfig {
     fn default() -> Self {
         Self::new(Config::default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_follows_the_configuration() {
+        let (live, mut config) = (LiveConfig::default(), Config::default());
+        assert_eq!(live.shared_hash(), config.shared_hash());
+        config.limits.max_partitions = 7;
+        live.replace(config);
+        assert_eq!(live.shared_hash(), live.get().shared_hash());
     }
 }
