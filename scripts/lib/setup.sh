@@ -261,6 +261,7 @@ setup_build() {
     local features=() packages=()
     # shellcheck disable=SC2086 # one word a package
     [[ -z ${BUILD_ALSO:-} ]] || mapfile -t packages < <(printf -- '--package=%s\n' roostd roostctl roost-sim $BUILD_ALSO)
+    [[ ${BUILD_ALSO:-} != *roost-lockstep* ]] || packages+=(--lib)
     # Build as cargo has built the tests: other features of the dependencies would compile Roost once more.
     [[ -z ${BUILD_AS_TESTED:-} ]] || packages=(--workspace --all-targets)
     [[ -z ${BUILD_FEATURES:-} ]] || features=(--features "$BUILD_FEATURES")

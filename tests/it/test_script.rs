@@ -5,18 +5,9 @@ use std::process::Command;
 
 use crate::manual::page::root;
 
-const PARTS: [&str; 10] = [
-    "setup_parts",
-    "build_tests",
-    "chaos",
-    "clients",
-    "lint",
-    "rust",
-    "lifecycle",
-    "packages",
-    "monitoring",
-    "released_clusters",
-];
+const FIRST_TIER: &str = "build_tests clients lint released_clusters rust setup_parts simulation";
+const SECOND_TIER: &str =
+    "build_tests chaos documentation lifecycle monitoring packages setup_system system_clients system_rust";
 /// The line of the script at which all functions are defined.
 const AFTER_FUNCTIONS: &str = "\ncd \"$CHECKOUT\"\n";
 
@@ -30,7 +21,7 @@ impl ScriptRun {
     fn with(functions: &str, arguments: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(root().join("scripts/lib"), folder.path().join("lib")).unwrap();
-        let names = PARTS.iter().chain(&["setup_tools", "setup_rocksdb"]);
+        let names = [FIRST_TIER, SECOND_TIER, "setup_tools setup_rocksdb"].into_iter().flat_map(str::split_whitespace);
         let stand_ins: String = names.map(|name| format!("\n{name}() {{ echo ran {name}; }}")).collect();
         let text = fs::read_to_string(root().join("scripts/test")).unwrap();
         let (before, after) = text.split_once(AFTER_FUNCTIONS).unwrap();
@@ -56,17 +47,20 @@ impl ScriptRun {
 fn a_background_job_passes_and_its_parts_can_be_interrupted() {
     let run = ScriptRun::with("rust() { if sh -c 'kill -INT $$'; then false; fi; } 2>/dev/null", &[]);
     assert_eq!(run.code, Some(0), "{}", run.printed);
-    assert_eq!(run.parts("passed").len(), PARTS.len(), "{}", run.printed);
+    assert_eq!(run.parts("passed").join(" "), FIRST_TIER, "{}", run.printed);
 }
 
 #[test]
 fn a_part_ends_at_its_first_failure_and_all_others_run() {
-    for failing in PARTS {
-        let run = ScriptRun::with(&format!("{failing}() {{ echo ran {failing}; false; echo went on; }}"), &[]);
-        assert_eq!(run.code, Some(1), "{}", run.printed);
-        assert_eq!(run.parts("FAILED"), [failing]);
-        assert!(PARTS.iter().all(|part| run.printed.contains(&format!("ran {part}\n"))), "{}", run.printed);
-        assert!(!run.printed.contains("went on"), "{}", run.printed);
+    for (parts, arguments) in [(FIRST_TIER, &[][..]), (SECOND_TIER, &["--system"])] {
+        for failing in parts.split(' ') {
+            let run =
+                ScriptRun::with(&format!("{failing}() {{ echo ran {failing}; false; echo went on; }}"), arguments);
+            assert_eq!(run.code, Some(1), "{}", run.printed);
+            assert_eq!(run.parts("FAILED"), [failing]);
+            assert!(parts.split(' ').all(|part| run.printed.contains(&format!("ran {part}\n"))), "{}", run.printed);
+            assert!(!run.printed.contains("went on"), "{}", run.printed);
+        }
     }
 }
 
@@ -75,7 +69,7 @@ fn named_parts_run_after_a_failure_too() {
     let run = ScriptRun::with("lint() { die no; }", &["lint", "clients"]);
     assert_eq!(run.code, Some(1), "{}", run.printed);
     assert_eq!(run.parts("FAILED"), ["lint"]);
-    assert_eq!(run.parts("passed"), ["clients", "released_clusters"]);
+    assert_eq!(run.parts("passed"), ["clients", "documentation", "released_clusters", "system_clients"]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use libc::{c_int, c_void};
 
 use crate::epoll::{self, Interest, ReadyList};
 use crate::libc_calls::{real, returned};
-use crate::processes::{self, Process, abort_run};
+use crate::processes::{Process, abort_run};
 use crate::tcp::Socket;
 use crate::world::{now, world};
 use crate::{NEVER, files, scheduler};
@@ -113,10 +113,17 @@ pub fn close_all(process: &Process) {
 /// Where the output of the run goes must not change the run.
 unsafe fn is_pipe(fd: c_int) -> bool {
     let mut status: libc::stat = std::mem::zeroed();
-    let leads_outside = processes::is_first() && fd <= libc::STDERR_FILENO;
-    !leads_outside
-        && libc::fstat(fd, &raw mut status) == 0
+    libc::fstat(fd, &raw mut status) == 0
         && [libc::S_IFIFO, libc::S_IFSOCK].contains(&(status.st_mode & libc::S_IFMT))
+        && !world().output_inodes.get().contains(&status.st_ino)
+}
+
+pub fn inode(fd: c_int) -> libc::ino_t {
+    unsafe {
+        let mut status: libc::stat = std::mem::zeroed();
+        libc::fstat(fd, &raw mut status);
+        status.st_ino
+    }
 }
 
 unsafe fn await_pipe(fd: c_int, events: i16) {

@@ -7,7 +7,8 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::{env, io};
 
@@ -22,7 +23,7 @@ fn main() -> io::Result<ExitCode> {
     let _core = claim_core(&runs);
     let status = Command::new(program)
         .args(arguments)
-        .env("LD_PRELOAD", env::current_exe()?.with_file_name("libroost_lockstep.so"))
+        .env("LD_PRELOAD", find_library()?)
         .env("LOCKSTEP_WORLD", prepare_process()?)
         .env("TMPDIR", &folder)
         .stdin(Stdio::null())
@@ -36,15 +37,29 @@ fn main() -> io::Result<ExitCode> {
 fn lock_empty_folder(folder: &Path) -> io::Result<File> {
     loop {
         fs::create_dir_all(folder)?;
-        let lock = File::open(folder)?;
+        let lock = match File::open(folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            opened => opened?,
+        };
         lock.lock()?;
         // The last holder may have removed it, or left its files.
-        match fs::read_dir(folder).map(Iterator::count) {
-            Ok(0) => return Ok(lock),
-            Ok(_) => fs::remove_dir_all(folder)?,
-            Err(_) => {}
+        if fs::metadata(folder).map(|found| found.ino()).ok() != Some(lock.metadata()?.ino()) {
+            continue;
         }
+        if fs::read_dir(folder)?.next().is_none() {
+            return Ok(lock);
+        }
+        fs::remove_dir_all(folder)?;
     }
+}
+
+/// The loader would only warn, and run the program in real time.
+fn find_library() -> io::Result<PathBuf> {
+    let library = env::current_exe()?.with_file_name("libroost_lockstep.so");
+    if !library.is_file() || library.to_string_lossy().contains([' ', ':']) {
+        return Err(io::Error::other(format!("{} must exist, at a path without blanks or colons", library.display())));
+    }
+    Ok(library)
 }
 
 /// A turn passes several times as quickly on one core. Prefers a core that no other run has.

@@ -57,10 +57,6 @@ fn variable<T: FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-pub fn is_first() -> bool {
-    own_process() == FIRST_PROCESS
-}
-
 extern "C" fn join() {
     let Some(path) = variable::<String>("LOCKSTEP_WORLD") else { return };
     if let Err(error) = world::map(Path::new(&path)) {
@@ -76,6 +72,7 @@ extern "C" fn join() {
 fn begin_run() -> u8 {
     world().random_state.set(variable("LOCKSTEP_SEED").unwrap_or(0));
     world().scheduler.turn_cost.set(variable("LOCKSTEP_TURN_NS").unwrap_or(DEFAULT_TURN_COST));
+    world().output_inodes.set([libc::STDOUT_FILENO, libc::STDERR_FILENO].map(descriptors::inode));
     world().launcher.set(unsafe { libc::getppid() });
     Process::at(FIRST_PROCESS).pid.set(unsafe { real::getpid() });
     scheduler::give_turn(scheduler::add_thread(FIRST_PROCESS, 0));
@@ -87,7 +84,7 @@ pub extern "C" fn leave() {
     if !scheduler::is_simulated() {
         return;
     }
-    if is_first() {
+    if own_process() == FIRST_PROCESS {
         let (seconds, turns) = (now() as f64 / 1e9, world().scheduler.turns.get());
         eprintln!("lockstep: trace {:016x} after {seconds:.3} s and {turns} turns", world().trace.get());
         return kill_others();
@@ -124,6 +121,9 @@ pub fn abort_run(why: &str) -> ! {
 pub fn await_death(pid: pid_t) {
     unsafe {
         let fd = real::syscall(libc::SYS_pidfd_open, pid.into(), 0, 0, 0, 0, 0) as c_int;
+        if fd < 0 && real::kill(pid, 0) == 0 {
+            abort_run("pidfd_open fails; it needs Linux 5.3");
+        }
         let mut exit = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
         while fd >= 0 && real::poll(&raw mut exit, 1, -1) < 0 {}
         real::close(fd);

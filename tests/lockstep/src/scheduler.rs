@@ -239,7 +239,7 @@ fn check_progress(seconds_of_turn: u32) {
         unsafe { real::_exit(1) };
     }
     if seconds_of_turn > TURN_SECONDS_MAX {
-        abort_run(&format!("process {} does not pass its turn on", Process::own().pid.get()));
+        abort_run(&format!("process {} has crashed, or waits outside the simulation", Process::own().pid.get()));
     }
 }
 

@@ -32,6 +32,7 @@ pub struct World {
     /// A hash of every turn and of every byte that was sent.
     pub trace: Cell<u64>,
     pub launcher: Cell<libc::pid_t>,
+    pub output_inodes: Cell<[libc::ino_t; 2]>,
     /// Rises whenever a descriptor of the real kernel may have become ready.
     pub kernel_events: Cell<u64>,
     pub scheduler: Scheduler,

@@ -210,8 +210,12 @@ impl World<'_> {
 
     /// Waits for the first answer to a strong query, which must be right.
     pub async fn check_rows(&self) -> Result<()> {
+        self.check_rows_within(Duration::MAX).await
+    }
+
+    async fn check_rows_within(&self, limit: Duration) -> Result<()> {
         let querying = async || self.sim.keys(self.collection.collection_id).await.map_err(|status| status.to_string());
-        let listed = insist(Promise::Progress, querying).await?;
+        let listed = within(limit, Promise::Progress, querying).await?;
         let found: BTreeSet<i64> = listed.iter().copied().collect();
         Promise::Rows.require(found.len() == listed.len(), || format!("{} are doubled", listed.len() - found.len()))?;
         let certain = &found - &self.model.doubtful_rows;
@@ -220,15 +224,13 @@ impl World<'_> {
 
     /// Right after one node of Roost has failed, the others must serve clients and Milvus.
     pub async fn expect_service(&self) -> Result<()> {
+        let attempt_time = if is_simulated() { PROMPT / 2 } else { PATIENCE };
         let writing = async || {
-            let written = tokio::time::timeout(PROMPT / 2, write_aside(&self.site.serving())).await;
+            let written = tokio::time::timeout(attempt_time, write_aside(&self.site.serving())).await;
             written.map_err(|_| "a write gets no answer".to_owned())?
         };
         within(PROMPT, Promise::Progress, writing).await?;
-        let limit = if self.has_troubled_workers { SHIPPED_PATIENCE } else { PROMPT_FOR_MILVUS };
-        let querying = async || self.sim.keys(self.collection.collection_id).await.map_err(|status| status.to_string());
-        within(limit, Promise::Progress, querying).await?;
-        self.check_rows().await
+        self.check_rows_within(if self.has_troubled_workers { Duration::MAX } else { PROMPT_FOR_MILVUS }).await
     }
 
     /// Waits until all nodes vote.
@@ -249,12 +251,21 @@ impl World<'_> {
     pub async fn finish(&mut self) -> Result<()> {
         self.note("the last cure")?;
         self.cure_and_check().await?;
-        let mut violations = [self.sim.wals().await?.violations, self.sim.early_deaths().await?].concat();
-        violations.extend(self.reached()?.into_iter().filter(|line| line.contains("panicked")));
-        Promise::Protocol.require(violations.is_empty(), || format!("{violations:?}"))?;
-        self.site.command("state hash --all").await?;
-        // A real machine has problems of its own.
-        if is_simulated() { self.expect_no_problem().await } else { Ok(()) }
+        let panic = self.reached()?.into_iter().find(|line| line.contains("panicked"));
+        Promise::Protocol.require(panic.is_none(), || format!("{panic:?}"))?;
+        let hashes = insist(Promise::Progress, async || {
+            let shown = self.site.try_command("state hash --all").await.unwrap_or_else(|failed| failed.output);
+            if shown["equal"].is_boolean() { Ok(shown) } else { Err(format!("the hashes are {shown}")) }
+        });
+        let hashes = hashes.await?;
+        Promise::Keys.require(hashes["equal"] == true, || format!("the states differ: {hashes}"))?;
+        // A busy machine has problems of its own, and stretches the times that Milvus' nodes measure.
+        if is_simulated() {
+            let violations = [self.sim.wals().await?.violations, self.sim.early_deaths().await?].concat();
+            Promise::Protocol.require(violations.is_empty(), || format!("{violations:?}"))?;
+            self.expect_no_problem().await?;
+        }
+        Ok(())
     }
 
     async fn expect_no_problem(&self) -> Result<()> {

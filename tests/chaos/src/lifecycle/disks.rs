@@ -13,6 +13,7 @@ use super::site::Impairment;
 use super::world::World;
 use crate::support::etcd::EtcdClient;
 
+const COLD_KEYS: u8 = 8;
 const HARMS: [Harm; 4] = [Harm::Empty, Harm::Cut, Harm::Remove, Harm::Flip];
 /// Parts of the names of the files that matter. The first stands for the log with the newest key.
 const FILES: [&str; 7] = ["", ".log", ".sst", "MANIFEST", "CURRENT", "OPTIONS", "synced.mark"];
@@ -37,6 +38,10 @@ impl Harm {
         }
         Ok(fs::write(file, content)?)
     }
+}
+
+fn cold_value(number: u8) -> Vec<u8> {
+    vec![number; 16 << 10]
 }
 
 pub fn copy_folder(from: &Path, to: &Path) -> Result<()> {
@@ -115,8 +120,8 @@ impl World<'_> {
             return Ok(());
         }
         let etcd = EtcdClient::new(&self.site.at(node).client);
-        for number in 0..8 {
-            let put = async || etcd.put(&format!("cold/{number}"), vec![number; 16 << 10], 0).await;
+        for number in 0..COLD_KEYS {
+            let put = async || etcd.put(&format!("cold/{number}"), cold_value(number), 0).await;
             insist(Promise::Progress, async || put().await.map_err(|status| status.to_string())).await?;
         }
         // The start writes these keys into tables, which no cache has.
@@ -126,7 +131,9 @@ impl World<'_> {
         }
         let id = self.site.id_of(node).await?;
         self.site.nodes[node].spoil_reads(flips)?;
-        if EtcdClient::new(&self.site.at(node).client).get_prefix("cold/").await.is_ok() {
+        if let Ok(found) = EtcdClient::new(&self.site.at(node).client).get_prefix("cold/").await {
+            let is_intact = found.iter().map(|row| row.value.to_vec()).eq((0..COLD_KEYS).map(cold_value));
+            Promise::Keys.require(is_intact, || format!("node {} serves damaged values", node + 1))?;
             self.site.nodes[node].kill()?;
             return self.return_from_harm(node).await;
         }

@@ -61,6 +61,8 @@ impl World<'_> {
         }
         left_out.inspect(|node| self.site.impairments[*node] = Some(Impairment::Foreign));
         self.site.start_all()?;
+        // Its clock stands in the future, so another restore would repeat the terms of the channels.
+        self.backup.take_if(|_| self.have_clocks_leapt);
         self.model.keys = backup.keys.clone();
         self.model.rows = backup.dropped_rows.clone().unwrap_or_else(|| &self.model.rows - &backup.later_rows);
         self.go_on_as_new_cluster(backup.dropped_rows.is_some()).await

@@ -136,9 +136,9 @@ impl World<'_> {
     pub async fn wait(&mut self, variant: usize) -> Result<()> {
         let seconds = match variant {
             _ if !is_simulated() => 2,
-            ..60 => 20,
-            60..85 => 120,
-            85..100 => 660,
+            ..70 => 20,
+            70..92 => 120,
+            92..100 => 660,
             _ => 15_000,
         };
         let until = Instant::now() + Duration::from_secs(seconds);

@@ -91,13 +91,24 @@ impl Runner<'_> {
             RunOutcome { failure: Some(Failure { steps: steps.to_vec(), text, kept: None }), ..RunOutcome::default() }
         };
         let trace = printed.split_once("lockstep: trace ").and_then(|(_, rest)| rest.split(' ').next());
-        let outcome = serde_json::from_slice(&output.stdout).unwrap_or_else(broken_off);
+        let mut outcome = serde_json::from_slice(&output.stdout).unwrap_or_else(broken_off);
+        printed.lines().filter(|line| line.contains("may not repeat")).for_each(|line| eprintln!("{line}"));
+        // The next run of this seed takes the same folder.
+        if let Some(kept) = outcome.failure.as_mut().and_then(|failure| failure.kept.as_mut()) {
+            let lasting = tempfile::Builder::new().prefix(&format!("roost-seed-{seed}-")).tempdir()?.keep();
+            std::fs::rename(&kept, &lasting)?;
+            *kept = lasting;
+        }
         Ok(RunOutcome { trace: trace.map(str::to_owned), ..outcome })
     }
 
     /// Returns the command line that repeats a run.
     pub fn command(&self, seed: u64, steps: &[Step]) -> String {
-        let mut line = if self.lockstep.is_some() { "scripts/simulate" } else { "scripts/chaos" }.to_owned();
+        let mut line = String::from(match self.lockstep {
+            Some(_) if cfg!(debug_assertions) => "ROOST_PROFILE=dev scripts/simulate",
+            Some(_) => "scripts/simulate",
+            None => "scripts/chaos",
+        });
         line.extend(self.tools.program.mutation.iter().map(|name| format!(" --fault {name}")));
         let released = self.tools.released.as_deref().and_then(Path::parent);
         line.extend(released.map(|folder| format!(" --released {folder:?}")));

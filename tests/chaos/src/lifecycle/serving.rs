@@ -50,11 +50,13 @@ async fn create_partition(mut client: Client, name: &str) -> Result<Option<i64>,
 }
 
 impl World<'_> {
-    /// The variant chooses one node of a role that has two, and its trouble.
+    /// The variant chooses one node of a role that has two, and its trouble. The last such trouble ends.
     pub async fn trouble_worker(&mut self, variant: usize) -> Result<()> {
-        if std::mem::replace(&mut self.has_troubled_workers, true) {
-            return Ok(());
+        if self.has_troubled_workers {
+            self.cure_workers().await?;
+            self.check_rows().await?;
         }
+        self.has_troubled_workers = true;
         let number = [STREAMING_NODES, QUERY_NODES].concat()[variant % 4];
         match variant / 4 % if self.tools.has_real_nodes { 3 } else { 6 } {
             0 => self.sim.power(number, Power::Crashed).await?,
@@ -89,9 +91,12 @@ impl World<'_> {
         let has_cause =
             |problem: &Value| problem["kind"] != "worker_memory" && problem["cause"].to_string().contains("memory");
         if self.load_state().await? != LoadState::Loaded {
-            let report = self.site.problems().await;
-            let is_named = items(&report["problems"]).iter().any(has_cause) || report["complete"] != true;
-            Promise::Problems.require(is_named, || format!("no load lacks memory in {report}"))?;
+            within(PROMPT, Promise::Problems, async || {
+                let report = self.site.problems().await;
+                let is_named = items(&report["problems"]).iter().any(has_cause);
+                if is_named { Ok(()) } else { Err(format!("no load lacks memory in {report}")) }
+            })
+            .await?;
         }
         self.report_memory(0).await?;
         self.check_rows().await
@@ -176,6 +181,11 @@ impl World<'_> {
         }
         self.back_up().await?;
         self.sim.turn(stalled, Knobs::default()).await?;
+        insist(Promise::Work, async || {
+            let listed = self.site.try_command("broadcast list").await.map_err(|failed| failed.text)?;
+            if listed["pending"] == 0 { Ok(()) } else { Err(format!("the broadcasts are {listed}")) }
+        })
+        .await?;
         insist(Promise::Progress, async || self.site.client().remove(&bystander).await.map_err(text)).await?;
         self.insert().await
     }

@@ -10,10 +10,10 @@ use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 /// The length of a random run.
-const STEPS: usize = 20;
+const STEPS: usize = 30;
 const NODES_MAX: usize = 5;
 /// One run in so many ends with a wait of hours.
-const RUNS_PER_LONGEST_WAIT: u32 = 200;
+const RUNS_PER_LONGEST_WAIT: u64 = 200;
 
 /// What a step does. Those about one node take the step's node, and some take its variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -125,14 +125,14 @@ pub struct Step {
     pub variant: usize,
 }
 
-/// Verbs whose features meet.
+/// Verbs whose features meet. A run with a theme always has its first verb.
 const THEMES: [&[Verb]; 4] = {
     use Verb::*;
     [
-        &[Kill, Restart, Freeze, Cut, LosePower, SpoilReads, HangDisk, Damage, Lead, CallSlowly, Wait, Cure],
+        &[Cure, Kill, Restart, Freeze, Cut, LosePower, SpoilReads, HangDisk, Damage, Lead, CallSlowly, Wait],
         &[TroubleWorker, SetReplicas, AddPartition, DropPartition, Import, FillQueryNodes, Wait],
         &[DeleteRows, Compact, CompactDeletes, Import, Truncate, LoseDataNode, Snapshot, Collect, Lead],
-        &[Backup, Restore, DropAndUndrop, StallWal, DeleteRows, Export],
+        &[Restore, Backup, DropAndUndrop, StallWal, DeleteRows, Export],
     ]
 };
 
@@ -177,7 +177,7 @@ pub fn parse(text: &str) -> Result<Vec<Step>> {
 pub fn draw(seed: u64) -> Vec<Step> {
     let dice = &mut StdRng::seed_from_u64(seed);
     let theme = THEMES.get(dice.random_range(0..=THEMES.len())).copied().unwrap_or(Verb::value_variants());
-    let mut verbs = Vec::from_iter(theme.sample(dice, 5).copied()).repeat(2);
+    let mut verbs = Vec::from_iter(theme[1..].sample(dice, 4).chain(&theme[..1]).copied()).repeat(2);
     verbs.extend(Verb::value_variants().sample(dice, 4));
     verbs.retain(|verb| ![Verb::BeginOlder, Verb::BeginFive, Verb::Upgrade, Verb::Downgrade].contains(verb));
     verbs.extend([Verb::Put, Verb::Insert, Verb::Flush]);
@@ -195,7 +195,7 @@ pub fn draw(seed: u64) -> Vec<Step> {
     let step = |verb| Step { verb, node: dice.random_range(0..nodes), variant: dice.random_range(0..100) };
     let mut steps: Vec<Step> = chosen.into_iter().map(step).collect();
     let longest_wait = Step { verb: Verb::Wait, node: 0, variant: 100 };
-    steps.extend(dice.random_ratio(1, RUNS_PER_LONGEST_WAIT).then_some(longest_wait));
+    steps.extend((seed % RUNS_PER_LONGEST_WAIT == RUNS_PER_LONGEST_WAIT - 1).then_some(longest_wait));
     steps
 }
 

@@ -141,7 +141,9 @@ impl World<'_> {
         for node in self.site.all().filter(is_checked) {
             let mut roostctl = self.site.roostctl(&[node]);
             roostctl.variables = vec![("ROOST_OPERATOR", ADMIN.into()), ("ROOST_OPERATOR_PASSWORD", PASSWORD.into())];
-            for command in [&["log", "level", "info"][..], &["user", "list"]] {
+            // A node that hears nobody goes by its own tables, for the commands that concern only itself.
+            let is_deaf = self.site.impairments[node] == Some(Impairment::Unreachable);
+            for command in [&["log", "level", "info"][..], &["user", "list"]].into_iter().skip(is_deaf.into()) {
                 let is_denied = roostctl.json(&[&["--timeout=3"], command].concat()).await.is_err();
                 Promise::Rights.require(is_denied, || format!("node {} let {ADMIN} use {command:?}", node + 1))?;
             }
@@ -179,6 +181,7 @@ impl World<'_> {
             has_leapt.then_some(()).ok_or_else(|| "the timestamps do not follow the clocks".to_owned())
         })
         .await?;
+        self.have_clocks_leapt = true;
         // So one backup has a name from the future.
         self.back_up().await?;
         self.site.nodes.iter().try_for_each(|node| node.step_clock(0))?;
@@ -254,12 +257,16 @@ impl World<'_> {
             }
         }
         self.site.impairments.fill(None);
+        self.cure_workers().await?;
+        self.release_garbage_collection().await
+    }
+
+    pub async fn cure_workers(&mut self) -> Result<()> {
         for number in WORKERS {
             self.sim.turn(number, Knobs::default()).await?;
         }
-        self.power_workers(Power::Running).await?;
         self.has_troubled_workers = false;
-        self.release_garbage_collection().await
+        self.power_workers(Power::Running).await
     }
 
     async fn replace(&mut self, node: usize) -> Result<()> {

@@ -78,6 +78,7 @@ pub struct World<'t> {
     /// The folders with earlier copies of nodes' disks.
     pub volumes: BTreeMap<usize, PathBuf>,
     pub has_troubled_workers: bool,
+    pub have_clocks_leapt: bool,
     pub runs_milvus_3: bool,
     home: TempDir,
 }
@@ -103,6 +104,7 @@ impl<'t> World<'t> {
             older: (0..size).filter(|_| first == Some(Verb::BeginOlder)).collect(),
             volumes: BTreeMap::new(),
             has_troubled_workers: false,
+            have_clocks_leapt: false,
             runs_milvus_3: false,
             home,
         })
