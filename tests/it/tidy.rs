@@ -251,10 +251,8 @@ fn every_file_is_compiled() {
             || path.starts_with("src/roostd/examples/")
             || path.starts_with("src/roostd/bin/")
             || path.starts_with("raft/tests/") && (path.matches('/').count() == 2 || path.ends_with("/main.rs"))
-            || matches!(path, "tests/bench/src/main.rs" | "tests/chaos/src/main.rs" | "tests/chaos/src/lib.rs")
-            || matches!(path, "tests/fuzz/src/lib.rs" | "tests/fuzz/src/main.rs")
-            || matches!(path, "tests/fake_milvus/src/lib.rs" | "tests/fake_milvus/src/main.rs")
-            || matches!(path, "tests/simulation/src/main.rs" | "tests/simulation/tests/seeds.rs")
+            || path.starts_with("tests/") && (path.ends_with("/src/lib.rs") || path.ends_with("/src/main.rs"))
+            || path == "tests/simulation/tests/seeds.rs"
     };
     let mut open: Vec<String> = sources.iter().map(|source| source.path.clone()).filter(|path| is_root(path)).collect();
     while let Some(path) = open.pop() {
