@@ -51,12 +51,17 @@ pub(super) fn of_rocksdb(text: &str) -> io::Error {
 /// Returns the file of the database that could not be read, if that is the damage which `text` describes.
 pub fn unreadable_file(text: &str, data_dir: &Path) -> Option<PathBuf> {
     let (_, rest) = ROCKSDB_READS.iter().find_map(|read| text.split_once(read))?;
-    let mut files = std::fs::read_dir(data_dir.join("db")).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
-    files.find(|file| rest.contains(&format!("{}: ", file.display())))
+    let database = data_dir.join("db");
+    let (_, name) = rest.split_once(&format!("{}/", database.display()))?;
+    Some(database.join(name.split_once(": ")?.0))
 }
 
+/// A file that is gone counts as read: RocksDB deletes one after a compaction has copied it.
 pub fn read_whole(path: &Path) -> io::Result<()> {
-    let file = File::open(path)?;
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
     let mut buffer = vec![0; 1 << 20];
     let mut offset = 0;
     while let read @ 1.. = file.read_at(&mut buffer, offset)? {
@@ -93,6 +98,15 @@ impl FirstDamage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_table_that_was_compacted_after_a_failed_read_is_not_lost() {
+        let data = tempfile::tempdir().unwrap();
+        let table = data.path().join("db/000012.sst");
+        let text = format!("IO error: While pread offset 0 len 9: {}: Input/output error", table.display());
+        assert_eq!(unreadable_file(&text, data.path()).as_ref(), Some(&table));
+        assert!(read_whole(&table).is_ok());
+    }
 
     #[test]
     fn only_wrong_lost_and_unreadable_data_is_damage() {
