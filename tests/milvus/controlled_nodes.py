@@ -70,7 +70,7 @@ def start_node(store: Path, etcd: list[str], number: int, role: str) -> PoweredN
         "LOCALSTORAGE_PATH": str(store),
         "WOODPECKER_STORAGE_TYPE": "local",
         "WOODPECKER_STORAGE_FORCELOCALSTORAGE": "true",
-        "WOODPECKER_STORAGE_ROOTPATH": str(store / "woodpecker"),
+        "WOODPECKER_STORAGE_ROOTPATH": str(store / "wp"),
     }
     program, configs, libraries = (os.environ[f"WORKER_{name}"] for name in ("PROGRAM", "CONFIGS", "LIBRARIES"))
     milvus = Milvus(Path(program), Path(configs), libraries, "woodpecker", settings)

@@ -107,6 +107,7 @@ impl Runner<'_> {
         let mut line = String::from(match self.lockstep {
             Some(_) if cfg!(debug_assertions) => "ROOST_PROFILE=dev scripts/simulate",
             Some(_) => "scripts/simulate",
+            None if self.tools.has_real_nodes => "scripts/chaos --milvus PROGRAM",
             None => "scripts/chaos",
         });
         line.extend(self.tools.program.mutation.iter().map(|name| format!(" --fault {name}")));
