@@ -8,7 +8,7 @@ use prost::Message;
 use roost_core::pb::migration::Key;
 use roost_core::pb::migration::record::Subject;
 use roost_core::pb::store::KeyRow;
-use roost_core::state::{View, quarantine, settings, woodpecker, worker};
+use roost_core::state::{View, orphan, quarantine, settings, woodpecker, worker};
 use roost_raft::kv::Space;
 
 use super::woodpecker::{LEASED, OwnLogs};
@@ -89,6 +89,12 @@ fn refuse_change_of_log(key: &[u8], value: &[u8], report: &mut Report) {
 pub(super) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Report) -> Result<()> {
     if quarantine::length(view.as_ref())?.is_some() {
         report.refusals.add("the cluster was just restored: wait until its quarantine has ended".to_owned());
+    }
+    // Milvus would never trim its WAL, and after another import an undrop could choose the same pchannel.
+    if let Some(vchannel) = orphan::all(view.as_ref())?.first() {
+        report.refusals.add(format!(
+            "a restore has left {vchannel} in its WAL: start the streaming nodes, and release garbage collection"
+        ));
     }
     name_own_settings(view, target.root_path, report)?;
     let folders = folders(target.root_path, &woodpecker::folders(view.as_ref(), target.root_path)?);
