@@ -3,7 +3,7 @@
  *   - connections to the first port of a pair in ROOST_SHIM_ROUTES (PORT=PORT,...) go to the second, the fault proxy's;
  *   - the file ROOST_SHIM_CLOCKSOURCE contains the kernel's clock source, as the node sees it;
  *   - the file ROOST_SHIM_CONTROL contains the 64-bit numbers below, in native byte order. Changes apply at once.
- * Clocks are also changed for code that bypasses libc and calls the kernel's function in the vDSO, as rustix does (only
+ * Clocks are also changed for code that bypasses libc and calls the kernel's function in the vDSO, as 0.4.0 does (only
  * on x86-64). RocksDB's wall clock, gettimeofday, stays correct, because RocksDB waits by it. */
 #define _GNU_SOURCE
 #include <stddef.h>
