@@ -33,6 +33,7 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use control_loop::{LeaderState, PlanOrder};
@@ -191,8 +192,10 @@ impl Balancer {
     async fn ask(&self, call: &Call, force: bool, execute: bool) -> Result<PlanResponse, CallError> {
         let asks = self.asks.lock().clone().ok_or(replica::Error::NotLeader)?;
         let (answer, answered) = oneshot::channel();
-        let full = |_| Rejection::TooManyRequests { detail: "too many questions to the balancer".into() };
-        asks.try_send(PlanOrder { execute, force, answer }).map_err(full)?;
+        // A closed queue drops the request, which the receiver below reports.
+        if let Err(TrySendError::Full(_)) = asks.try_send(PlanOrder { execute, force, answer }) {
+            return Err(Rejection::TooManyRequests { detail: "too many requests to the balancer".into() }.into());
+        }
         match tokio::time::timeout_at(call.deadline.into(), answered).await {
             Ok(Ok(planned)) => planned,
             // The leader's term is over, or the balancer is restarting.
@@ -236,15 +239,16 @@ impl LeaderTask for Balancer {
             return std::future::pending().await;
         }
         let closing = CloseOnDrop(self);
+        // The queue outlives a restart of the control loop, so that requests wait for the next run.
+        let (sender, mut asks) = mpsc::channel(BALANCER_QUESTIONS_MAX);
+        *self.asks.lock() = Some(sender);
         loop {
-            let (sender, asks) = mpsc::channel(BALANCER_QUESTIONS_MAX);
             // Subscribe before the tables are read, so that no change is missed.
             let changes = leader.changes();
             let running = async {
                 let settings = self.config.changes();
                 let mut state = LeaderState::begin(self, leader).await?;
-                *self.asks.lock() = Some(sender);
-                state.run(changes, settings, asks).await
+                state.run(changes, settings, &mut asks).await
             };
             let ended = tokio::select! {
                 () = is_closed(&mut closed) => break,

@@ -131,7 +131,7 @@ impl<'b> LeaderState<'b> {
         &mut self,
         mut changes: ChangeFeed,
         mut settings: watch::Receiver<()>,
-        mut asks: mpsc::Receiver<PlanOrder>,
+        asks: &mut mpsc::Receiver<PlanOrder>,
     ) -> Result<(), CallError> {
         let mut check = self.check_interval();
         loop {

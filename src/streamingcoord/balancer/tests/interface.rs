@@ -166,6 +166,20 @@ async fn the_balancer_runs_while_it_leads_until_it_is_closed() {
 }
 
 #[tokio::test]
+async fn a_request_waits_while_the_balancer_restarts() {
+    let leader = Leader::new().await;
+    leader.join().await;
+    // The balancer fails when it cannot create the channels.
+    leader.replica.outdated.store(true, Ordering::SeqCst);
+    let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
+    let running = tokio::spawn(roost_core::cluster::leader::run(leader.proposer.clone(), tasks));
+    until(|| leader.replica.refused.load(Ordering::SeqCst) > 4).await;
+    leader.replica.outdated.store(false, Ordering::SeqCst);
+    leader.balancer.plan(&call(), true).await.unwrap();
+    running.abort();
+}
+
+#[tokio::test]
 async fn the_running_balancer_follows_its_settings() {
     let leader = Leader::new().await;
     let configure = |pchannels, policy: &str| {
