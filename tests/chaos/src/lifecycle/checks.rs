@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -135,12 +136,35 @@ pub fn difference<T: Ord + fmt::Debug>(expected: &BTreeSet<T>, found: &BTreeSet<
 impl Site {
     /// Waits until there is a problem of one of these kinds.
     pub async fn expect_problem(&self, kinds: &[&str]) -> Result<()> {
+        self.expect_problem_of(None, kinds).await
+    }
+
+    /// Does the same for the problems of one member, if its id is given.
+    pub async fn expect_problem_of(&self, member: Option<u64>, kinds: &[&str]) -> Result<()> {
+        let is_expected = |problem: &Value| {
+            let names_member = member.is_none_or(|id| problem["subject"] == format!("node {id}"));
+            names_member && kinds.iter().any(|kind| problem["kind"] == *kind)
+        };
         insist(Promise::Problems, async || {
             let report = self.problems().await;
-            let is_shown = items(&report["problems"]).iter().any(|one| kinds.iter().any(|kind| one["kind"] == *kind));
+            let is_shown = items(&report["problems"]).iter().any(is_expected);
             if is_shown { Ok(()) } else { Err(format!("none of {kinds:?} is in {report}")) }
         })
         .await
+    }
+
+    pub async fn expect_end_of_problem(&self, kind: &str) -> Result<()> {
+        insist(Promise::Cures, async || {
+            let report = self.problems().await;
+            let is_shown = items(&report["problems"]).iter().any(|problem| problem["kind"] == kind);
+            if report["complete"] == true && !is_shown { Ok(()) } else { Err(format!("{kind} lasts: {report}")) }
+        })
+        .await
+    }
+
+    pub fn check_no_panic(&self) -> Result<()> {
+        let panic = self.warnings()?.into_iter().find(|line| line.contains("panicked"));
+        Promise::Protocol.require(panic.is_none(), || format!("{panic:?}"))
     }
 
     /// Waits until the node answers no linearizable read any more.
@@ -149,16 +173,17 @@ impl Site {
         insist(Promise::Problems, async || is_refused().await.ok_or_else(|| "the node has not paused".to_owned())).await
     }
 
+    pub async fn referenced_files(&self) -> Result<BTreeSet<PathBuf>> {
+        let reading = async || files_named_by(&self.serving().internal, &self.places.store).await;
+        insist(Promise::Progress, async || reading().await.map_err(|refusal| format!("{refusal:?}"))).await
+    }
+
     pub async fn check_files(&self) -> Result<()> {
-        let named = async || {
-            let reading = async || files_named_by(&self.serving().internal, &self.places.store).await;
-            insist(Promise::Progress, async || reading().await.map_err(|refusal| format!("{refusal:?}"))).await
-        };
-        let mut missing = named().await?;
+        let mut missing = self.referenced_files().await?;
         missing.retain(|file| !file.exists());
         if !missing.is_empty() {
             // A segment may have been replaced and collected since its record was read.
-            missing = &missing & &named().await?;
+            missing = &missing & &self.referenced_files().await?;
         }
         Promise::Files.require(missing.is_empty(), || format!("{} are missing: {:?}", missing.len(), missing.first()))
     }
@@ -251,8 +276,7 @@ impl World<'_> {
     pub async fn finish(&mut self) -> Result<()> {
         self.note("the last cure")?;
         self.cure_and_check().await?;
-        let panic = self.reached()?.into_iter().find(|line| line.contains("panicked"));
-        Promise::Protocol.require(panic.is_none(), || format!("{panic:?}"))?;
+        self.site.check_no_panic()?;
         let hashes = insist(Promise::Progress, async || {
             let shown = self.site.try_command("state hash --all").await.unwrap_or_else(|failed| failed.output);
             if shown["equal"].is_boolean() { Ok(shown) } else { Err(format!("the hashes are {shown}")) }

@@ -34,6 +34,11 @@ const STALL_US: i64 = 15_000;
 const RACES_MAX: usize = 100;
 const RACE_TIME: Duration = Duration::from_secs(8);
 
+pub struct SubmittedImport {
+    job_id: String,
+    keys: Vec<i64>,
+}
+
 fn put_op(key: &str, value: Vec<u8>) -> RequestOp {
     RequestOp { request: Some(Request::RequestPut(PutRequest { key: key.into(), value, ..Default::default() })) }
 }
@@ -131,8 +136,13 @@ impl World<'_> {
         insist(Promise::Progress, flushing).await.map(drop)
     }
 
-    /// The simulated nodes give old times to the rows in the folder `backup`.
     pub async fn import(&mut self, folder: &str) -> Result<()> {
+        let job = self.submit_import(folder).await?;
+        self.await_import(job).await
+    }
+
+    /// Returns `None` if the outcome is unknown. The simulated nodes give old times to the rows in the folder `backup`.
+    pub async fn submit_import(&mut self, folder: &str) -> Result<Option<SubmittedImport>> {
         let keys = self.model.numbers(ROWS_AT_ONCE);
         let paths = vec![self.file_with(folder, &keys)?];
         let mut request = ImportRequestInternal { files: vec![ImportFile { id: 0, paths }], ..self.collection.clone() };
@@ -143,15 +153,20 @@ impl World<'_> {
         let submitted = answered(datacoord.import_v2(request)).await;
         let Some(job) = submitted.ok().filter(|answer| accepted(answer.status.clone()).is_ok()) else {
             self.model.doubtful_rows.extend(keys);
-            return Ok(());
+            return Ok(None);
         };
+        Ok(Some(SubmittedImport { job_id: job.job_id, keys }))
+    }
+
+    pub async fn await_import(&mut self, job: Option<SubmittedImport>) -> Result<()> {
+        let Some(SubmittedImport { job_id, keys }) = job else { return Ok(()) };
         // A load follows the end of the job, so the rows may come a little later.
         insist(Promise::Rows, async || {
             let found = self.sim.keys(self.collection.collection_id).await.map_err(|status| status.to_string())?;
             if keys.iter().all(|key| found.binary_search(key).is_ok()) {
                 return Ok(());
             }
-            let shown = self.site.try_command(&format!("import-job show {}", job.job_id)).await;
+            let shown = self.site.try_command(&format!("import-job show {job_id}")).await;
             Err(format!("the rows of this import are not found: {}", shown.map_err(|failed| failed.text)?))
         })
         .await?;

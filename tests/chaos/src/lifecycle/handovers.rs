@@ -168,6 +168,7 @@ impl World<'_> {
             let _ = copy.try_command("gc run --wait").await;
         }
         copy.check_backups().await?;
+        copy.check_no_panic()?;
         drop(copy);
         insist(Promise::Backups, async || {
             // The original may make a backup meanwhile, and remove one itself.
@@ -230,14 +231,19 @@ impl World<'_> {
         let data = self.home().join(format!("etcd-{name}"));
         let etcd = self.start_etcd(&at, &data)?;
         insist(Promise::Progress, async || read_keys(&at).await).await?;
-        // Unfinished work may be a reason to refuse.
-        if self.site.try_command(&format!("export milvus --etcd {}", at.client)).await.is_ok() {
-            let is_refused = self.site.try_command(&format!("db create {name}")).await.is_err();
-            Promise::OneOwner.require(is_refused, || "the exported cluster creates databases".to_owned())?;
-            self.site.expect_problem(&["exported"]).await?;
-            if imports && self.site.is_whole() && self.snapshot.is_none() {
-                return self.import_into_empty_cluster(&at).await;
-            }
+        let export = format!("export milvus --etcd {}", at.client);
+        if self.site.try_command(&export).await.is_err() {
+            // Unfinished work is a reason to refuse, but only until the remedies have ended it.
+            self.site.command("export undo").await?;
+            self.cure_and_check().await?;
+            self.power_workers(Power::Stopped).await?;
+            self.site.command(&export).await?;
+        }
+        let is_refused = self.site.try_command(&format!("db create {name}")).await.is_err();
+        Promise::OneOwner.require(is_refused, || "the exported cluster creates databases".to_owned())?;
+        self.site.expect_problem(&["exported"]).await?;
+        if imports && self.site.is_whole() && self.snapshot.is_none() {
+            return self.import_into_empty_cluster(&at).await;
         }
         drop(etcd);
         self.site.command("export undo").await?;

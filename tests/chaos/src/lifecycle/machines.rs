@@ -82,7 +82,7 @@ impl World<'_> {
     async fn do_without(&mut self, node: usize, impairment: Impairment, problems: &[&str]) -> Result<()> {
         self.site.impairments[node] = Some(impairment);
         self.expect_service().await?;
-        self.site.expect_problem(problems).await
+        self.site.expect_problem_of(Some(self.site.id_of(node).await?), problems).await
     }
 
     pub async fn restart(&mut self, node: usize) -> Result<()> {

@@ -6,8 +6,8 @@
 //!
 //! - [`runner`]: takes the steps in real or in simulated time; [`coverage`]: counts what the runs have reached;
 //! - [`site`]: the nodes with one `cluster.join`; [`world`]: two sites, Milvus' nodes and the model;
-//! - the steps: [`clients`], [`routines`], [`snapshots`], [`serving`], [`machines`], [`disks`], [`troubles`] and
-//!   [`handovers`];
+//! - the steps: [`clients`], [`routines`], [`snapshots`], [`serving`], [`machines`], [`disks`], [`troubles`],
+//!   [`problems`] and [`handovers`];
 //! - [`checks`]: what must hold; [`commands`]: makes sure that no command of `roostctl` is forgotten.
 
 mod checks;
@@ -17,6 +17,7 @@ mod coverage;
 mod disks;
 mod handovers;
 mod machines;
+mod problems;
 mod routines;
 mod runner;
 mod serving;

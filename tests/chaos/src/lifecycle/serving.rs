@@ -63,9 +63,19 @@ impl World<'_> {
             1 => self.sim.power(number, Power::Paused).await?,
             2 => self.sim.power(number, Power::Stopped).await?,
             3 => self.sim.turn(number, Knobs { isolated: true, ..Knobs::default() }).await?,
-            _ => self.sim.turn(number, Knobs { slow_ms: BUSY_MS, ..Knobs::default() }).await?,
+            4 => self.overload(&[number]).await?,
+            _ => self.overload(&[STREAMING_NODES, QUERY_NODES].concat()).await?,
         }
-        self.check_rows().await
+        self.check_rows().await?;
+        // Imported rows appear only if every coordinator still makes progress.
+        self.import("import").await
+    }
+
+    async fn overload(&self, numbers: &[u32]) -> Result<()> {
+        for number in numbers {
+            self.sim.turn(*number, Knobs { slow_ms: BUSY_MS, ..Knobs::default() }).await?;
+        }
+        Ok(())
     }
 
     pub async fn lose_data_node(&mut self) -> Result<()> {

@@ -149,6 +149,18 @@ impl Site {
         report
     }
 
+    /// Returns the warnings, errors and panics in the nodes' logs, without their digits.
+    pub fn warnings(&self) -> Result<BTreeSet<String>> {
+        let is_warning = |line: &&str| [" WARN ", " ERROR ", "panicked"].iter().any(|word| line.contains(word));
+        let mut warnings = BTreeSet::new();
+        for node in self.nodes.iter().filter(|node| node.log().exists()) {
+            let log = fs::read(node.log())?;
+            let log = String::from_utf8_lossy(&log);
+            warnings.extend(log.lines().filter(is_warning).map(|line| line.replace(char::is_numeric, "")));
+        }
+        Ok(warnings)
+    }
+
     /// Gives the commands that the problems print, whatever comes of them.
     pub async fn follow_remedies(&self) -> Result<(), String> {
         let report = self.problems().await;

@@ -87,10 +87,12 @@ pub enum Verb {
     /// A change reaches the logs, but its caller and Roost get no answer, and a streaming node crashes.
     LoseAnswers,
     StallWal,
-    /// A streaming or query node is lost, hangs or is busy until the next cure.
+    /// Until the next cure, a streaming or query node is lost, hangs or is busy, or all of them are busy.
     TroubleWorker,
     LoseDataNode,
     FillQueryNodes,
+    /// Causes one of the problems that no other step reaches, and applies its remedy.
+    CauseProblem,
     /// Only as the first step: the cluster has five nodes.
     BeginFive,
     /// Only as the first step: all nodes begin with an older binary.
@@ -131,7 +133,7 @@ const THEMES: [&[Verb]; 4] = {
     [
         &[Cure, Kill, Restart, Freeze, Cut, LosePower, SpoilReads, HangDisk, Damage, Lead, CallSlowly, Wait],
         &[TroubleWorker, SetReplicas, AddPartition, DropPartition, Import, FillQueryNodes, Wait],
-        &[DeleteRows, Compact, CompactDeletes, Import, Truncate, LoseDataNode, Snapshot, Collect, Lead],
+        &[DeleteRows, Compact, CompactDeletes, Import, Truncate, LoseDataNode, Snapshot, Collect, Lead, CauseProblem],
         &[Restore, Backup, DropAndUndrop, StallWal, DeleteRows, Export],
     ]
 };

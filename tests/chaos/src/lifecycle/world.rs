@@ -140,16 +140,9 @@ impl<'t> World<'t> {
         Ok(())
     }
 
-    /// Returns the kinds of problem that were shown, and the alarming lines of the nodes' logs without their digits.
+    /// Returns the kinds of problem that were shown, and the warnings that were logged.
     pub fn reached(&self) -> Result<BTreeSet<String>> {
-        let mut reached = self.site.problems_seen.borrow().clone();
-        for node in self.site.nodes.iter().filter(|node| node.log().exists()) {
-            let log = fs::read(node.log())?;
-            let is_alarming = |line: &&str| [" WARN ", " ERROR ", "panicked"].iter().any(|word| line.contains(word));
-            let log = String::from_utf8_lossy(&log);
-            reached.extend(log.lines().filter(is_alarming).map(|line| line.replace(char::is_numeric, "")));
-        }
-        Ok(reached)
+        Ok(&self.site.warnings()? | &self.site.problems_seen.borrow())
     }
 
     /// Marks a place in the logs of all nodes.
@@ -221,6 +214,7 @@ impl<'t> World<'t> {
             Verb::TroubleWorker => self.trouble_worker(variant).await,
             Verb::LoseDataNode => self.lose_data_node().await,
             Verb::FillQueryNodes => self.fill_query_nodes().await,
+            Verb::CauseProblem => self.cause_problem(node, variant).await,
             Verb::BeginOlder | Verb::BeginFive => Ok(()),
             Verb::Upgrade => self.change_binary(node, false).await,
             Verb::Downgrade => self.change_binary(node, true).await,
